@@ -50,7 +50,7 @@ _MOVED_INTO_SUBPACKAGE = {
     "storage.backup": ("backup_files", "backup_rows", "copy_access"),
     "storage.delta": (
         "bloom_filters", "delta_log", "delta_rs", "delta_rs_cache", "fallback", "fetching", "hard_links", "history",
-        "known_commits", "quoting", "statistics", "table_creation", "table_io",
+        "known_commits", "quoting", "statistics", "table_creation",
     ),
     "storage.recovery": ("content_files", "damage", "durability", "file_repair", "log_files", "table_repair", "torn_commits"),
     "storage.rounds": (
@@ -60,6 +60,53 @@ _MOVED_INTO_SUBPACKAGE = {
     "storage.sidecars": ("certificates", "locks", "presence", "sidecar_files"),
 }  # fmt: skip
 """The modules of each subpackage that were directly in its parent."""
+_TABLE_IO_MODULES = " ".join(
+    f"storage.backends.{name}"
+    for name in (
+        "backend", "table_rows", "spark.location", "spark.log", "spark.commits", "spark.settings", "spark.writer",
+        "spark.compactor", "local.settings", "local.compactor",
+    )
+)  # fmt: skip
+_BACKEND_PARTS = {
+    "location": ("list_tables", "default_collation", "absolute_path", "threads", "address"),
+    "location.sessions": ("check_read_settings",),
+    "log": (
+        "change_marker", "unless_changed", "version", "last_seen_version", "versions", "properties", "last_equivalent_version",
+        "last_append", "maintenance_commits", "was_rewritten",
+    ),
+    "log.memory": ("cached", "known_commits", "whole_tables", "write_count"),
+    "driver": ("arrow", "is_within"),
+    "reader": ("raw_relation", "edits_between", "count", "read_ledger", "read_deferred", "read_raw"),
+    "writer": (
+        "append", "rewrite", "restore_version", "delete", "delete_matching", "to_dataframe", "save", "appends_without_spark",
+    ),
+    "compactor": ("optimize_and_vacuum", "compact_before_append"),
+    "commits": ("sync", "creation_lock"),
+    "sidecars": ("sync_lock", "announcing_maintenance", "maintenance_needs_lock", "save_certificate"),
+}  # fmt: skip
+_MOVED_INTO_BACKEND_PART = {
+    **{name: f".{part}.{name}" for part, names in _BACKEND_PARTS.items() for name in names},
+    "add_driver_reader": ".driver.with_fetch",
+    "compact_remote_ledger": ".compactor.compact_by_round",
+    "compact_small_files": ".compactor.compact_by_file_count",
+    "create_schema": ".location.create",
+    "damaged_log_files": ".log_checks.damaged_files",
+    "folder": ".location.path",
+    "in_schema": ".location.may_be_shared",
+    "is_read_on_driver": ".driver.is_available",
+    "is_stored_at": ".location.is_directory",
+    "last_round_on_driver": ".driver.last_round",
+    "local_dir": ".location.path",
+    "local_path": ".location.delta_rs_path",
+    "managed_locations": ".location.managed_directories",
+    "require_intact_log": ".log_checks.require_intact",
+    "required_properties": ".settings.required",
+    "set_properties": ".settings.update",
+    "size_session_by": ".location.sessions.size_by",
+    "url_files": ".location.driver_files",
+    "uses_delta_rs": ".writer.appends_without_spark",
+}
+"""The members that `TableIO` and `Tables` had themselves."""
 
 STORED_AS = {
     "folders": "hierarchy",
@@ -174,7 +221,7 @@ ALIASES: dict[str, str] = {
     "edge.config:stamp": "config.resources:build_fingerprint",
     "edge.configuration": "config.project",
     "edge.copying": "lake.editing.copying",
-    "edge.delta": "storage.tables storage.snapshot storage.delta.table_io",
+    "edge.delta": "storage.tables storage.snapshot " + _TABLE_IO_MODULES,
     "edge.delta.beside": "storage.sidecars.sidecar_files",
     "edge.delta.damage": "storage.failures",
     "edge.delta.digests": "storage.rounds.digests",
@@ -189,7 +236,7 @@ ALIASES: dict[str, str] = {
     "edge.delta.places": "storage.locations",
     "edge.delta.snapshot": "storage.snapshot",
     "edge.delta.sql": "storage.delta.quoting",
-    "edge.delta.stored": "storage.delta.table_io",
+    "edge.delta.stored": _TABLE_IO_MODULES,
     "edge.delta.tables": "storage.tables",
     "edge.delta.waiting": "storage.backlog",
     "edge.delta.writer": "storage.rounds.round_commit",
@@ -443,7 +490,20 @@ ALIASES: dict[str, str] = {
     "storage.snapshot:Snapshot.people": ".user_table_versions",
     "storage.snapshot:Snapshot.untouched": "storage.snapshot:Snapshot.is_unwritten",
     "storage.snapshot:Snapshot.void": ".uncommitted_rounds",
-    "storage.delta.table_io:TableIO.folder": ".local_dir",
+    **dict.fromkeys(("storage.table_io", "storage.delta.table_io"), _TABLE_IO_MODULES),
+    **{
+        f"{module}:TableIO": "storage.backends.backend:Backend"
+        for module in ("edge.delta", "edge.delta.stored", "storage.table_io", "storage.delta.table_io")
+    },
+    **{f"storage.backends.backend:Backend.{name}": target for name, target in _MOVED_INTO_BACKEND_PART.items()},
+    "spark.execution.evaluator:Evaluator.dataframe": ".user_dataframe",
+    "spark.execution.evaluator:Evaluator.frame": ".sized_dataframe",
+    "spark.execution.evaluator:Evaluator.lookup_frame": ".sized_dataframe",
+    "spark.execution.evaluator:Evaluator.query": ".user_dataframe",
+    "spark.execution.evaluator:Evaluator.spilled": ".move_to_executors",
+    "spark.execution.evaluator:Evaluator.spooled": ".from_records",
+    "spark.execution.evaluator:Evaluator.view": ".run_or_plan",
+    "spark.execution.evaluator:Evaluator.writable": ".rows_to_append",
     "suspension": "rules.suspension",
     "sync.imap.emptied": "sync.mass_loss",
     "sync.session": "sync.sync_pass",

@@ -76,10 +76,15 @@ TAKE_A_TABLE_NAME = {
     "source", "table", "values", "where",
 }  # fmt: skip
 LOCALITY = {
-    "REMOTE", "files_are_local", "in_schema", "is_absolute_directory", "is_read_on_driver", "is_readable_on_driver", "isabs",
-    "local_dir", "local_folder", "local_path", "unambiguous_local_folder", "url_files", "uses_delta_rs",
+    "REMOTE", "delta_rs_path", "driver", "driver_files", "files_are_local", "is_absolute_directory", "is_readable_on_driver",
+    "isabs", "local_folder", "lookup_cost", "may_be_shared", "unambiguous_local_folder",
 }  # fmt: skip
 """The names that tell whether a lake is a local directory."""
+BACKEND_CHOICE = "pfspark.storage.backends.parts"
+KINDS_OF_BACKEND = ("pfspark.storage.backends.local", "pfspark.storage.backends.peer")
+LOCATION_QUESTIONS = {"DirectoryLocation", "SchemaLocation", "resolve", "unambiguous_local_folder"}
+MAX_STORAGE_METHODS = 16
+"""The most public methods and properties of a class in `storage/backends/`."""
 READERS = {"arrow", "read_deferred", "read_if_small", "read_ledger", "read_raw"}
 """The methods of `Snapshot` and `Tables`, besides `read`, that choose how a table is read."""
 READER_MODULES = {"delta_log", "delta_rs", "delta_rs_cache", "deltalake", "fetching"}
@@ -267,6 +272,32 @@ def only_storage_knows_where_a_lake_is(module: str, tree: ast.AST) -> Iterator[s
             yield f"line {line} uses {name}: move the decision or the operation into `pfspark.storage`"
 
 
+def only_the_choice_of_backend_asks_where_a_lake_is(module: str, tree: ast.AST) -> Iterator[str]:
+    if module == BACKEND_CHOICE:
+        return
+    advice = "add a method to a part of the backend, and implement it for each kind of storage"
+    is_local_part = module.startswith(KINDS_OF_BACKEND)
+    for line, target in imports(tree):
+        if not is_local_part and (target.startswith(KINDS_OF_BACKEND[0]) or target.endswith(".SchemaLocation")):
+            yield f"line {line} imports {target}: {advice}"
+    for node in ast.walk(tree):
+        if isinstance(node, ast.Attribute):
+            text = ast.unparse(node)
+            is_resolution = node.attr in LOCATION_QUESTIONS and text.startswith("locations.")
+            if is_resolution or (text.endswith("location.path") and not is_local_part):
+                yield f"line {node.lineno} uses {text}: {advice}"
+        elif isinstance(node, ast.Call) and callee(node) == "isinstance" and ast.unparse(node.args[1]) in LOCATION_QUESTIONS:
+            yield f"line {node.lineno} tests the kind of a location: {advice}"
+
+
+def backend_parts_stay_small(module: str, tree: ast.AST) -> Iterator[str]:
+    for node in ast.walk(tree):
+        if module.startswith("pfspark.storage.backends") and isinstance(node, ast.ClassDef):
+            public = [each for each in node.body if isinstance(each, ast.FunctionDef) and not each.name.startswith("_")]
+            if len(public) > MAX_STORAGE_METHODS:
+                yield f"line {node.lineno} gives {node.name} {len(public)} public methods: split it by job"
+
+
 def only_storage_chooses_a_reader(module: str, tree: ast.AST) -> Iterator[str]:
     if module.startswith("pfspark.storage"):
         return
@@ -288,6 +319,7 @@ def reads_a_table(call: ast.Call) -> bool:
 
 CHECKS: list[Callable[[str, ast.AST], Iterator[str]]] = [
     aliases_are_not_imported,
+    backend_parts_stay_small,
     code_runs_on_oldest_spark,
     code_runs_on_serverless,
     code_runs_on_spark_connect,
@@ -295,6 +327,7 @@ CHECKS: list[Callable[[str, ast.AST], Iterator[str]]] = [
     exchange_versions_differ_by_data,
     only_storage_chooses_a_reader,
     only_storage_knows_where_a_lake_is,
+    only_the_choice_of_backend_asks_where_a_lake_is,
     phases_bind_each_name_once,
     rules_are_pure,
     tables_are_not_collected,
@@ -317,7 +350,7 @@ def test_source_follows_convention(check: Callable[[str, ast.AST], Iterator[str]
         ("pfspark.query.state.status", "rows = latest.read('edits')", "calls read: use `Snapshot.relation`"),
         ("pfspark.query.state.status", "rows = tables.raw_relation(name)", "calls raw_relation: use `Snapshot.relation`"),
         ("pfspark.query.state.status", "from deltalake import DeltaTable", "imports deltalake.DeltaTable"),
-        ("pfspark.query.state.status", "is_fast = tables.uses_delta_rs", "uses uses_delta_rs: move the decision"),
+        ("pfspark.query.state.status", "is_fast = tables.driver.is_available", "uses driver: move the decision"),
         ("pfspark.rules.state", "from pyspark.sql import SparkSession", "take DataFrames as arguments"),
         ("pfspark.rules.state", "n = frame.count()", "line 1 calls count(): return a DataFrame"),
         ("pfspark.rules.state", "rows = frame.where(x).collect()", "calls collect: return a DataFrame"),
@@ -349,7 +382,10 @@ def test_source_follows_convention(check: Callable[[str, ast.AST], Iterator[str]
         ("pfspark.sim.player", "from pfspark.between import Between", "imports pfspark.between.Between"),
         ("pfspark.sim.player", "from pfspark import words", "imports pfspark.words"),
         ("pfspark.lake.items", "context.tables.append('edits', rows)", "appends to `edits`: call `edit_writer"),
-        ("pfspark.lake.rounds", "if tables.local_dir is None: pass", "uses local_dir: move the decision"),
+        ("pfspark.storage.scratch", "if tables.location.path is None: pass", "uses tables.location.path: add a method"),
+        ("pfspark.storage.scratch", "x = isinstance(location, DirectoryLocation)", "tests the kind of a location"),
+        ("pfspark.storage.tables", "from pfspark.storage.backends.local.log import LocalLog", "LocalLog: add a method"),
+        ("pfspark.storage.tables", "x = locations.resolve(where, session)", "uses locations.resolve: add a method"),
         ("pfspark.replication.runner", "from os.path import isabs", "uses isabs: move the decision"),
         ("pfspark.query.state.gaps", "x = F.chr('a')", "line 1 calls F.chr: it needs Spark 4.1"),
         (

@@ -10,6 +10,7 @@ from collections.abc import Callable
 from dataclasses import replace
 from datetime import datetime, timedelta
 from importlib import import_module
+from operator import attrgetter
 from pathlib import Path
 
 import pytest
@@ -26,6 +27,7 @@ from pfspark.replication.state import ReplicationState
 from pfspark.sim.player import Played
 from pfspark.sim.run_state import ScenarioRun
 from pfspark.sim.scenario import FOLDER_PROPERTIES, Folder, read
+from pfspark.storage.tables import Tables
 from tests.support.processes import python
 from tests.support.public_api import current, describe, incompatibilities, recorded, resolve
 
@@ -51,9 +53,12 @@ def test_alias_resolves_to_its_target(alias: str, target: str) -> None:
     assert resolve(alias) is resolve(target)
 
 
-def test_every_alias_has_an_existing_target() -> None:
+def test_every_alias_has_an_existing_target(tmp_path: Path) -> None:
+    tables = Tables(pytest.fail, f"file:{tmp_path}")
     for alias, targets in ALIASES.items():
-        if targets.startswith("."):
+        if alias.startswith("storage.backends.backend:Backend."):  # a member of one of its parts
+            assert getattr(tables, alias.rpartition(".")[2]) == attrgetter(targets[1:])(tables), alias
+        elif targets.startswith("."):
             source = inspect.getsource(resolve(f"pfspark.{alias.rpartition('.')[0]}"))
             assert re.search(rf"^    (def )?{targets[1:]}[:(]|^        self\{targets}\b", source, re.MULTILINE), alias
         elif alias.startswith("lake:Lake.") or "=" in targets:  # adapted, so not the same object

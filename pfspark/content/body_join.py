@@ -42,7 +42,7 @@ def with_bodies(
         unwanted: A `hash` column of bodies that no item has, small enough to broadcast. They are dropped during the scan too.
     """
     if "content" not in snapshot.user_table_versions:
-        versions = {**snapshot.user_table_versions, "content": snapshot.tables.version("content")}
+        versions = {**snapshot.user_table_versions, "content": snapshot.tables.log.version("content")}
         snapshot = replace(snapshot, user_table_versions=versions)
     content = snapshot.relation("content", ["hash", "body", "size", "blocks"]).frame(snapshot.tables.spark)
     if hashes is not None and hashes.limit(limits.MAX_ROWS).count() < limits.MAX_ROWS:

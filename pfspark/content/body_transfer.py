@@ -110,7 +110,7 @@ def copy_bodies(evaluator: Evaluator, source: Snapshot, target: Snapshot, hashes
         return batch.node if surplus.is_empty else transfer.absent_bodies(batch.node, present=surplus.node)
 
     copied = _verify_and_append(evaluator, map(wanted, candidates.batches(evaluator.spark)), target)
-    if evaluator.frame(copied).count() == span["rows"]:  # no body was damaged, which saves a join
+    if evaluator.sized_dataframe(copied).count() == span["rows"]:  # no body was damaged, which saves a join
         return evaluator.run(transfer.not_offered(availability.node))
     return evaluator.run(transfer.absent_bodies(hashes.node, present=copied.node))
 
@@ -118,7 +118,7 @@ def copy_bodies(evaluator: Evaluator, source: Snapshot, target: Snapshot, hashes
 def copy_from_period(
     evaluator: Evaluator, source: Snapshot, target: Snapshot, hashes: Relation, period: Period, *, dry_run: bool = False
 ) -> Relation:
-    """Like `copy_bodies` for a few hashes, but take only the bodies that the source added in a period.
+    """Copy the bodies with a few hashes that the source added in a period, and return the hashes that are still absent.
 
     Neither lake's older files are read. A body is skipped if the target has stored it since, as an interrupted pull does. If the
     target has had it for longer, it gets a second row, like a body that is posted twice.
@@ -186,7 +186,7 @@ def _copy_materialized(
     kept = evaluator.plan(verified).select(HASHES).node if dry_run else verified
     intact = evaluator.run(kept) if max_rows is None else evaluator.run_few(kept, max_rows)
     if not dry_run and not intact.is_empty:
-        target.tables.append("content", evaluator.writable(intact))
+        target.tables.writer.append("content", evaluator.rows_to_append(intact))
     copied = intact.select(HASHES)
     if copied.is_cached and hashes.is_cached and evaluator.matching(hashes, copied).count == hashes.count:
         return Relation.empty(hashes.columns)  # no body was missing or damaged, which saves a query
@@ -199,7 +199,7 @@ def _verify_and_append(evaluator: Evaluator, batches: Iterable[DataFrame], targe
     with labels.labelled(evaluator.spark, f"{labels.prefix()}: append: content"):
         for bodies in batches:
             times.append(datetime.now(UTC))
-            target.tables.append("content", evaluator.frame(evaluator.plan(_verified(bodies, times[-1]))))
+            target.tables.writer.append("content", evaluator.sized_dataframe(evaluator.plan(_verified(bodies, times[-1]))))
     return Relation.lazy(content_of(target).frame(evaluator.spark).where(F.col("at").isin(times)).select("hash"))
 
 

@@ -55,7 +55,7 @@ from pfspark.spark.lazy_session import LazySession
 from pfspark.spark.scratch.leases import with_leases
 from pfspark.spark.session import open_session
 from pfspark.storage import backlog
-from pfspark.storage.delta.table_io import Hook
+from pfspark.storage.backends.spark.commits import Hook
 from pfspark.storage.failures import SPARK_ERRORS
 from pfspark.storage.tables import Tables
 
@@ -160,7 +160,7 @@ class Lake(
         context, tables = self._context, self._context.tables
         try:
             # Debuggers and shells call this implicitly, so it must not start Spark, query a large lake or wait for a peer.
-            if last := tables.last_round_on_driver():
+            if last := tables.last_round_without_spark():
                 is_quick = not callable(tables.session) and not any(map(context.hosts, context.organizations))
                 if is_quick and tables.snapshot().relation("changes", cache=True).is_cached:
                     return display.as_text(tables.where, last, list(status_records(context)))

@@ -110,7 +110,7 @@ class LakeContext:
 
     def version(self) -> tuple[int, ...]:
         """Return a token that changes with every round, edit or directory update: the versions of their tables."""
-        return tuple(self.tables.version(name) for name in ("rounds", "edits", *DIRECTORY))
+        return tuple(self.tables.log.version(name) for name in ("rounds", "edits", *DIRECTORY))
 
     def all_stores(self) -> list[tuple[str, str]]:
         """Return the sorted `(organization, store)` pairs of all stores, including retired ones."""
@@ -143,7 +143,7 @@ class LakeContext:
 
     def _check_settings(self) -> None:
         """Check the session before a query, because a cached state has DataFrames that were built under earlier settings."""
-        recent(self.tables, "settings", self.tables.check_read_settings)
+        recent(self.tables, "settings", self.tables.location.sessions.check_read_settings)
 
     def default_time(
         self,
@@ -188,7 +188,7 @@ class LakeContext:
             snapshot = head.snapshot
         version = snapshot.user_table_versions.get(name) if snapshot else None
         if version is None:
-            version = recent(self.tables, name, lambda: self.tables.version(name))
+            version = recent(self.tables, name, lambda: self.tables.log.version(name))
         if name not in self._entries or self._entries[name][0] != version:
             at_version = replace(snapshot or self.tables.recent_snapshot(), user_table_versions={name: version})
             rows = latest(at_version, [name])[name].to_pylist()
@@ -242,7 +242,7 @@ class LakeContext:
                     subject = f"The {name.removesuffix('s')} {' to '.join(key[1:] or key)!r}"
                     raise RefusedError(f"{subject} was changed by another writer. Review it and try again.")
 
-        self.tables.append(name, table, precondition=check_unchanged)
+        self.tables.writer.append(name, table, precondition=check_unchanged)
 
     def check_not_retired(self, org: str, *stores: str) -> None:
         """Raise RefusedError if one of the stores is retired."""

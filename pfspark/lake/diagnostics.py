@@ -245,7 +245,7 @@ def _diff(
 
 def _sorted_plan(kind: str, order: Sequence[str], reader: SnapshotReader, node: DataFrame) -> DataFrame:
     """Build the DataFrame for the graph `node`, sorted by `order`, with the columns of `kind` records."""
-    rows = reader.replication.evaluator.query(node)
+    rows = reader.replication.evaluator.user_dataframe(node)
     return rows.orderBy(*map(F.asc_nulls_last, order)).select(*struct(RECORD_SCHEMAS[kind].ddl).names)
 
 

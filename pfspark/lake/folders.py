@@ -206,7 +206,7 @@ class Folders:
         )  # fmt: skip
         creation, evaluator = next(rows), context.current().evaluator
         check_edit(context, creation, "")
-        edits = evaluator.spooled(chain([creation], rows), schema_of("edits"))
+        edits = evaluator.from_records(chain([creation], rows), schema_of("edits"))
         edits_with_bodies = edits.frame(evaluator.spark).where("hash is not null")
         bodies = content.join(edits_with_bodies.select("hash"), "hash", "left_semi").dropDuplicates(["hash"])
         missing = edits_with_bodies.join(blocks.complete_bodies(content), "hash", "left_anti")

@@ -56,7 +56,7 @@ class Maintenance:
         compare_peers = partial(_compare_peers, context) if peers else tuple
         *checks, certificate = audit.audit(context.tables, context.runner.materializer, round_or_time(as_of), compare_peers)
         if as_of is None:
-            context.tables.save_certificate(certificate, datetime.now(UTC))
+            context.tables.sidecars.save_certificate(certificate, datetime.now(UTC))
         return iter([*checks, certificate])
 
     def backup(self, target: str | os.PathLike[str], *, verify: bool = True) -> JsonRecord:

@@ -58,7 +58,7 @@ class Publishing:
 
 
 def publish(context: LakeContext, where: str | os.PathLike[str]) -> JsonRecord:
-    """See `Lake.publish`."""
+    """Make the tables at a target equal to the lake's last round, and return the record of that publication."""
     target = PublicationTarget(context.tables, where)
     # The lake is read after the target, so that a slow publisher cannot replace a later round with an earlier one.
     with target.opened(ledger_digests(context.runner.last_snapshot(), {1})[1]) as versions:

@@ -390,6 +390,6 @@ def to_dataframe(context: LakeContext, kind: str, rows: Iterable[JsonRecord]) ->
     pages = Relation.empty(struct(RECORD_SCHEMAS[kind].ddl.replace("timestamp", "string")))
     while page := records_to_arrow(kind, islice(remaining, PAGE_ROWS)):
         added = Relation.of(page, pages.columns)
-        pages = pages.union(evaluator.spilled(added) if page.num_rows == PAGE_ROWS else added)
-    texts = evaluator.dataframe(pages)
+        pages = pages.union(evaluator.move_to_executors(added) if page.num_rows == PAGE_ROWS else added)
+    texts = evaluator.user_dataframe(pages)
     return texts.select(*[F.col(column.name).cast(column.dataType) for column in struct(RECORD_SCHEMAS[kind].ddl)])

@@ -148,7 +148,7 @@ class Search:
         evaluator = reader.replication.evaluator
         with usage_errors():  # a sort would otherwise parse all mail twice, once to sample it
             found = evaluator.run(Relation.lazy(mail.where(criteria.condition())).node)
-        rows = evaluator.dataframe(found)
+        rows = evaluator.user_dataframe(found)
         newest = rows.orderBy(*(each.asc_nulls_last() for each in (*_sort_keys().values(), F.col("item"), F.col("version"))))
         return newest if limit is None else newest.limit(min(limit, found.estimated_rows))
 

@@ -102,9 +102,9 @@ def _load(context: LakeContext, snapshot: Snapshot, state: ReplicationState, nam
     if name in ITEM_VIEWS:
         return ITEM_VIEWS[name](reader_of(context, snapshot, state))
     if name in VIEWS:
-        return state.evaluator.dataframe(state.evaluator.view(VIEWS[name](state)))
+        return state.evaluator.user_dataframe(state.evaluator.run_or_plan(VIEWS[name](state)))
     if name in STATE_TABLES:
-        return state.evaluator.dataframe(state.relation(name))
+        return state.evaluator.user_dataframe(state.relation(name))
     stored = snapshot.relation(IMAP_MAPPING if name in imap_mapping.VIEWS else name).frame(context.tables.spark)
     if name in imap_mapping.VIEWS:
         return imap_mapping.VIEWS[name](stored)

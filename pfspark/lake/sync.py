@@ -163,7 +163,7 @@ class Sync:
         context = self._context
         options = Options(direction, patterns(exclude), delete, delete, max_delete, dry_run, reset, watch, rounds, wait)
         try:
-            is_lake, path = context.tables.is_stored_at, os.fsencode(os.path.realpath(directory))
+            is_lake, path = context.tables.location.is_directory, os.fsencode(os.path.realpath(directory))
         except ValueError as error:
             raise root_error(directory, str(error)) from error
 

@@ -13,7 +13,6 @@ from pfspark.query.syncs import sync_health, table_status
 from pfspark.query.syncs.sync_health import Health
 from pfspark.spark.data.relation import Relation
 from pfspark.spark.execution.evaluator import Evaluator
-from pfspark.storage.sidecars import presence
 from pfspark.sync import holds, requests
 from pfspark.sync.health import forget
 from pfspark.sync.records import digest
@@ -83,7 +82,7 @@ class Syncs:
             raise RefusedError(f"The sync of {health.target} is running (process {health.process}). Stop it first.")
         requests.discard(self._snapshot, health)
         forget(self._tables, health, *(each for each in syncs if each.parent == sync))
-        presence.remove(self._tables, health.id)
+        self._tables.sidecars.forget_sync(health.id)
 
     def _all(self) -> list[Health]:
         return [each for each in sync_health.read(self._snapshot) if each.org in self._orgs]

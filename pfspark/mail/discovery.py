@@ -240,7 +240,14 @@ class _Search:
     def _detect(
         self, directory: _Directory, entry: os.DirEntry[str], *, is_message: bool, has_index: bool = False
     ) -> Source | None:
-        """Return the file as a source, or record why it is not one."""
+        """Return the mail source that a directory entry is, by its content. Otherwise record it as unreadable or ignored.
+
+        Args:
+            directory: The directory that has the entry.
+            entry: The file.
+            is_message: Whether its place suggests a single message.
+            has_index: Whether a mail client keeps an index for it, which makes it a mailbox.
+        """
         # Check the content before the name, because a mailbox can have the name of an index file.
         is_index = not has_index and (directory.role == _Role.CLIENT_DATA or bool(_INDEX_FILE.fullmatch(entry.name)))
         is_unusual = is_index or entry.name.startswith(".")

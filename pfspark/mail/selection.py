@@ -46,7 +46,7 @@ class Selection:
     request: Request
     register: Register
     earlier_keys: Callable[[Iterable[Mapping[str, Any]]], Iterable[tuple[str, str]]]
-    """See `mail_history.earlier_keys`."""
+    """Yields the edit ID and the key of each imported message that may be one of the given new ones."""
     counts: Counts = field(default_factory=lambda: defaultdict(Counter))
 
     def select(self, mails: pa.Table) -> pa.Table:

@@ -131,7 +131,7 @@ class DamageTracker:
 
     def check_logs(self, names: Iterable[str]) -> None:
         """Record the missing and corrupt files in the Delta logs of these tables."""
-        self.damages |= {(name, file) for name in names for file in self._tables.damaged_log_files(name)}
+        self.damages |= {(name, file) for name in names for file in self._tables.log_checks.damaged_files(name)}
 
     def __call__(self, work: Callable[[], T]) -> T | None:
         """Return the result of `work`, or None if it needs an unreadable table. Other errors are raised."""

@@ -35,13 +35,13 @@ class _Copy(NamedTuple):
 
 def back_up(source: Tables, target: Tables, materializer: Materializer, *, verify: bool) -> JsonRecord:
     """Create or update a backup, and return its `backup` record. See `Lake.backup`."""
-    if source.contains(target):
+    if source.location.contains(target.location):
         raise UsageError(f"The backup location {target.where} is the lake or lies inside it. Choose another location.")
     for table, file in source.damaged_files():
         raise damage_error(table, source.where, file)
     had_backup = False
     try:
-        if file_copy := FileCopy.between(source, target):
+        if file_copy := source.files.copy_into(target.files):
             if not file_copy.prepare():
                 raise _occupied(target)
             had_backup = file_copy.previous() is not None
@@ -67,8 +67,8 @@ def back_up(source: Tables, target: Tables, materializer: Materializer, *, verif
 
 def _consistent_snapshot(source: Tables) -> Snapshot:
     """Return the last round with the pending edits, and with the stores and bodies to which they refer."""
-    optional = source.versions(table_creation.optional_tables(source))  # first, because their rows refer to edits
-    versions = {"edits": source.version("edits")} | source.versions((*DIRECTORY, "content"))
+    optional = source.log.versions(table_creation.optional_tables(source))  # first, because their rows refer to edits
+    versions = {"edits": source.log.version("edits")} | source.log.versions((*DIRECTORY, "content"))
     snapshot = source.snapshot()  # read last, because `content` may have lost the bodies that only earlier rounds need
     user_versions = {name: max(each, snapshot.row.versions[name]) for name, each in versions.items()}
     return replace(snapshot, user_table_versions=user_versions | optional)
@@ -79,8 +79,8 @@ def _copy_files(source: Tables, target: Tables, files: FileCopy, _writer: Ledger
     previous = files.previous()
     if files.was_written_to(previous):
         raise _in_use(target)
-    ledger_version, snapshot = source.version(LEDGER), _consistent_snapshot(source)
-    while ledger_version != (ledger_version := source.version(LEDGER)):
+    ledger_version, snapshot = source.log.version(LEDGER), _consistent_snapshot(source)
+    while ledger_version != (ledger_version := source.log.version(LEDGER)):
         snapshot = _consistent_snapshot(source)
     names = {**snapshot.row.versions, **snapshot.user_table_versions}
     versions = {name: snapshot.version(name) or 0 for name in names} | {LEDGER: ledger_version}

@@ -27,7 +27,7 @@ from pfspark.rules.dataframe_ops import union_all
 from pfspark.spark.data.relation import Relation
 from pfspark.spark.execution.evaluator import Evaluator
 from pfspark.spark.graph.dag import rule
-from pfspark.storage.delta.table_io import MAX_ROWS_PER_FILE
+from pfspark.storage.backends.spark.writer import MAX_ROWS_PER_FILE
 from pfspark.storage.rounds import ledger_queries
 from pfspark.storage.rounds.digests import table_digests
 from pfspark.storage.snapshot import Snapshot
@@ -88,8 +88,8 @@ def rewrite(
         order = FOLDER_KEY if "folder" in TABLES[name].key else TABLES[name].key
         files, frame = -(-rows.estimated_rows // MAX_ROWS_PER_FILE), rows.frame(evaluator.spark)
         ranges = frame.repartitionByRange(files, *order) if files > 1 else frame.coalesce(1)
-        snapshot.tables.require_writer_role(snapshot.row.round)
-        snapshot.tables.rewrite(name, ranges.sortWithinPartitions(*order), snapshot.row.round)
+        ledger_queries.require_writer_role(snapshot.tables, snapshot.row.round)
+        snapshot.tables.writer.rewrite(name, ranges.sortWithinPartitions(*order), snapshot.row.round)
     return table_digests(evaluator, content)
 
 

@@ -15,7 +15,7 @@ from pfspark.rules.dataframe_ops import union_all
 from pfspark.spark.data.relation import Relation
 from pfspark.spark.execution.evaluator import Evaluator
 from pfspark.spark.graph.dag import rule
-from pfspark.storage.delta.table_io import TableIO
+from pfspark.storage.backends.backend import Backend
 from pfspark.storage.rounds import legacy_digests, sha256_digests
 from pfspark.storage.rounds.digests import EMPTY_DIGEST, digests, last_rewrites, row_hashes
 from pfspark.storage.rounds.ledger import LEDGER, REWRITTEN_TABLES, ROUND_TABLES
@@ -48,14 +48,14 @@ def mismatches(snapshot: Snapshot, evaluator: Evaluator) -> list[Mismatch]:
     if snapshot.reads_latest:
         # If maintenance is running or was killed, the ledger still describes the version before its rewrite.
         suspects = {each.table for each in mismatched} & {*REWRITTEN_TABLES}
-        if being_rewritten := sorted(name for name in suspects if tables.was_rewritten(name, snapshot.row.versions[name])):
+        if being_rewritten := sorted(name for name in suspects if tables.log.was_rewritten(name, snapshot.row.versions[name])):
             mismatched = [each for each in mismatched if each.table not in being_rewritten]
             mismatched += _verify_digests(replace(snapshot, reads_latest=False), evaluator, being_rewritten)
         mismatched += beyond_ledger(tables, evaluator, names)
     return sorted(mismatched, key=lambda each: (names.index(each.table), each.round))
 
 
-def beyond_ledger(tables: TableIO, evaluator: Evaluator, names: Iterable[str]) -> list[Mismatch]:
+def beyond_ledger(tables: Backend, evaluator: Evaluator, names: Iterable[str]) -> list[Mismatch]:
     """Return the tables with rows whose round number is too high: beyond the round that may be running now."""
     rounds = stored_rounds(tables, evaluator, names)
     # The ledger is read after the tables, because a writer may commit rounds in the meantime.
@@ -63,10 +63,10 @@ def beyond_ledger(tables: TableIO, evaluator: Evaluator, names: Iterable[str]) -
     return [Mismatch(**row) for row in evaluator.collect(_future_rounds(rounds.node, running=running.node)).to_pylist()]
 
 
-def stored_rounds(tables: TableIO, evaluator: Evaluator, names: Iterable[str]) -> Relation:
+def stored_rounds(tables: Backend, evaluator: Evaluator, names: Iterable[str]) -> Relation:
     """Return the distinct (table, round) pairs in the latest versions of these tables, whether committed or not."""
     table_names = tuple(names)
-    round_numbers = (tables.raw_relation(name, ["round"], cache=True).node for name in table_names)
+    round_numbers = (tables.reader.raw_relation(name, ["round"], cache=True).node for name in table_names)
     return evaluator.run(_distinct_rounds(*round_numbers, names=table_names))
 
 

@@ -15,7 +15,7 @@ from pfspark.model.schemas import IMAP_MAPPING
 from pfspark.query.syncs.imap_mapping import KEY, current_rows
 from pfspark.spark.execution.evaluator import Evaluator
 from pfspark.spark.graph.dag import rule
-from pfspark.storage.delta.table_io import TableIO
+from pfspark.storage.backends.backend import Backend
 from pfspark.storage.snapshot import Snapshot
 
 MAILBOX_KEY = ("org", "store", "endpoint", "id")
@@ -31,10 +31,12 @@ def remove_obsolete(snapshot: Snapshot, evaluator: Evaluator) -> int:
     return delete(snapshot.tables, evaluator, obsolete(rows.node, content=content_of(snapshot).node))
 
 
-def delete(tables: TableIO, evaluator: Evaluator, row_ids: DataFrame) -> int:
+def delete(tables: Backend, evaluator: Evaluator, row_ids: DataFrame) -> int:
     """Delete the rows with these keys and times, and return their number."""
     found = evaluator.run(row_ids)  # first, because the deletion blocks all writers that append
-    return 0 if found.is_empty else tables.delete_matching(IMAP_MAPPING, found.frame(evaluator.spark), "true", null_safe=True)
+    return (
+        0 if found.is_empty else tables.writer.delete_matching(IMAP_MAPPING, found.frame(evaluator.spark), "true", null_safe=True)
+    )
 
 
 @rule(f"{ROW_IDS}, deleted boolean")

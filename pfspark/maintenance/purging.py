@@ -98,8 +98,10 @@ class Purge:
         rows, deleted = self._recorded.frame(evaluator.spark), 0
         for batch in content_batches.conditions(tables, rows):
             self._progress("deleting expired bodies")
-            deleted += tables.delete_matching("content", rows, batch)
-        tables.delete_matching(PENDING_PURGES, rows.withColumnRenamed("at", "stored_at"), "true")  # not those of another purge
+            deleted += tables.writer.delete_matching("content", rows, batch)
+        tables.writer.delete_matching(
+            PENDING_PURGES, rows.withColumnRenamed("at", "stored_at"), "true"
+        )  # not those of another purge
         return deleted
 
     def _expired_at(self, head: Head) -> Relation | None:
@@ -137,4 +139,4 @@ def _record(head: Head, expired: Relation, written_before: datetime) -> None:
     content, request = content_of(snapshot).select(LOCATIONS), Relation.of([values], purges.REQUEST)
     if not (records := evaluator.run(purges.new_purges(content.node, hashes=expired.node, request=request.node))).is_empty:
         table_creation.add_tables(snapshot.tables, [PENDING_PURGES])
-        snapshot.tables.append(PENDING_PURGES, evaluator.writable(records))
+        snapshot.tables.writer.append(PENDING_PURGES, evaluator.rows_to_append(records))

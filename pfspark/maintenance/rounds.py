@@ -66,11 +66,11 @@ def run_maintenance_round(
         result, digests = work(head)
         row, tables = head.snapshot.row, runner.tables
         # Advance these versions past compaction commits only, so that the next round still sees new user writes.
-        user_versions = {name: tables.last_equivalent_version(name, row.versions[name]) for name in (*DIRECTORY, "edits")}
+        user_versions = {name: tables.log.last_equivalent_version(name, row.versions[name]) for name in (*DIRECTORY, "edits")}
         maintained = LedgerRow(
             round=row.round + 1, kind=RoundKind.MAINTAINED, writer=writer.name, began=started, ended=datetime.now(UTC),
-            versions={**row.versions, **tables.versions((*ROUND_TABLES, "content")), **user_versions},
-            cursors={**row.cursors, "edits": tables.last_equivalent_version("edits", row.cursors["edits"])},
+            versions={**row.versions, **tables.log.versions((*ROUND_TABLES, "content")), **user_versions},
+            cursors={**row.cursors, "edits": tables.log.last_equivalent_version("edits", row.cursors["edits"])},
             next_due=row.next_due, facts=digests,
         )  # fmt: skip
         writer.record(maintained)

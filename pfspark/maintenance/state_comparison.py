@@ -48,7 +48,7 @@ def disagreements(snapshot: Snapshot, materializer: Materializer) -> list[Disagr
     """
     # Both sides must read the same versions of the tables that users write.
     snapshot = replace(
-        snapshot, user_table_versions={**snapshot.tables.versions(("edits", *DIRECTORY)), **snapshot.user_table_versions}
+        snapshot, user_table_versions={**snapshot.tables.log.versions(("edits", *DIRECTORY)), **snapshot.user_table_versions}
     )
     entries = directory(snapshot)
     runnable, _ = policies_of(**entries)

@@ -40,7 +40,7 @@ def maintain(runner: Runner, now: datetime | None, progress: Progress) -> dict[s
     """Run all steps, and return the number of rows removed per table."""
     tables, started = runner.tables, datetime.now(UTC)
     runner.release_writer()
-    with tables.announcing_maintenance() as give_way:
+    with tables.sidecars.announcing_maintenance() as give_way:
 
         def begin(step: str) -> None:
             give_way()
@@ -61,7 +61,7 @@ def maintain(runner: Runner, now: datetime | None, progress: Progress) -> dict[s
                 table_creation.reset_retention(tables, name)
         _compact_files(tables, [*TABLES, *optional], compacted.rows, begin)
         cleanup.clean_logs(head.snapshot, optional)
-        cleanup.remove_old_snapshots(tables)
+        tables.files.remove_old_snapshots()
         scratch.sweep(tables, started - scratch.MAX_AGE)
         give_way()
         return dict(removed + run_maintenance_round(runner, partial(_rewrite, compacted, progress), Purpose.REWRITE))
@@ -75,7 +75,7 @@ def set_history(runner: Runner, history: timedelta) -> None:
         return None, {}
 
     table_creation.validate_history(history)  # before other writers start to wait
-    with runner.tables.announcing_maintenance():
+    with runner.tables.sidecars.announcing_maintenance():
         run_maintenance_round(runner, alter, Purpose.REWRITE)
 
 
@@ -89,11 +89,11 @@ def _without_rounds(tables: Tables, name: str) -> Iterator[None]:
 def _remove_uncommitted(tables: Tables, snapshot: Snapshot, begin: Progress) -> Counter[str]:
     """Delete the rows of killed and superseded writers, and return their numbers."""
     removed = Counter[str]()
-    for name, found in groupby(abandoned_rounds.find(snapshot, tables.versions(ROUND_TABLES)), attrgetter("table")):
+    for name, found in groupby(abandoned_rounds.find(snapshot, tables.log.versions(ROUND_TABLES)), attrgetter("table")):
         begin(f"removing uncommitted rows from {name}")
         rows_by_round = {each.round: each.rows for each in found}
         with _without_rounds(tables, name):
-            tables.delete(name, f"round IN ({', '.join(map(str, rows_by_round))})")
+            tables.writer.delete(name, f"round IN ({', '.join(map(str, rows_by_round))})")
         removed[name] = sum(rows_by_round.values())
     return removed
 
@@ -121,7 +121,7 @@ def _compact_files(tables: Tables, names: Collection[str], to_rewrite: Collectio
     for name in names:
         begin(f"compacting {name}")
         with _without_rounds(tables, name):
-            is_complete = tables.optimize_and_vacuum(name, optimize=name not in to_rewrite)
+            is_complete = tables.compactor.optimize_and_vacuum(name, optimize=name not in to_rewrite)
         if not is_complete:
             begin(f"skipped OPTIMIZE or VACUUM of {name}: its catalog manages the table and must run them")
 

@@ -60,7 +60,7 @@ class Lookup:
         matching = self.where(source, *columns, **matches)
         if matching.rows is not None:
             return matching.rows.slice(0, limit)
-        return conformed(to_arrow(self.evaluator.lookup_frame(matching).limit(limit)), matching.columns)
+        return conformed(to_arrow(self.evaluator.sized_dataframe(matching, expect_few=True).limit(limit)), matching.columns)
 
     def exists(self, source: str | Relation, /, **matches: Match) -> bool:
         """Return whether any row matches."""

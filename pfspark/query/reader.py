@@ -99,8 +99,8 @@ class SnapshotReader(WithAliases):
     @cached_property
     def _resolved(self) -> ReplicationState:
         state, resolved = self.replication, self.replication.copy()
-        resolved.load_from("edits", lambda: state.evaluator.view(store_state.pending_edits(state)))
-        resolved.load_from("replica_lists", lambda: state.evaluator.view(store_state.replica_lists(state)))
+        resolved.load_from("edits", lambda: state.evaluator.run_or_plan(store_state.pending_edits(state)))
+        resolved.load_from("replica_lists", lambda: state.evaluator.run_or_plan(store_state.replica_lists(state)))
         return resolved
 
     @cached_property
@@ -115,7 +115,7 @@ class SnapshotReader(WithAliases):
 
     def frame(self, name: str) -> DataFrame:
         """Return a table of the replication state."""
-        return self.replication.evaluator.dataframe(self._resolved.relation(name))
+        return self.replication.evaluator.user_dataframe(self._resolved.relation(name))
 
     def selection(self, asked: json_records.RecordFilter = json_records.ALL) -> records.Selection:
         """Return the stores and folders that match a filter, for the queries in `query.records`."""
@@ -274,7 +274,7 @@ class SnapshotReader(WithAliases):
     def versions(self) -> DataFrame:
         """Return the item versions that clients can read at each store; see `rules.items.versions`."""
         evaluator = self.replication.evaluator
-        return evaluator.dataframe(evaluator.view(store_state.item_versions(self.replication)))
+        return evaluator.user_dataframe(evaluator.run_or_plan(store_state.item_versions(self.replication)))
 
     def quiet(self) -> set[tuple[str, str, str]]:
         """Return the folders (org, store, folder) that report no conflicts because the last writer wins.

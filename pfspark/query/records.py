@@ -68,7 +68,7 @@ class Query:
 
     def dataframe(self) -> DataFrame:
         """Return the query as a DataFrame for API users."""
-        rows = self.evaluator.query(self.node)
+        rows = self.evaluator.user_dataframe(self.node)
         ordered = rows.orderBy(*self.order) if self.order else rows
         return self._output(ordered)
 

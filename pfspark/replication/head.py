@@ -188,7 +188,7 @@ class Head:
             clocks=times(times_with_hosts).node,
         )
         if ids.estimated_rows <= PUSHED_KEYS and receipts.fetch is None:  # Spark finds too few for scratch storage
-            duplicates = evaluator.cache_if_small(evaluator.view(duplicates)).node
+            duplicates = evaluator.cache_if_small(evaluator.run_or_plan(duplicates)).node
         return evaluator.run(duplicates)
 
     def _edit_receipts(self) -> Relation:

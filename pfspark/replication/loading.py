@@ -83,7 +83,7 @@ def submitted_edits(snapshot: Snapshot, evaluator: Evaluator, after: int, last: 
     """
     if last <= after:
         return Relation.empty(SCHEMAS["edits"])
-    feed = snapshot.tables.edits_between(after, last)
+    feed = snapshot.tables.reader.edits_between(after, last)
     if feed.rows is None:
         # Edits with a known count are too many for the cache. The change feed must fail now if it was vacuumed.
         return _lazy_edits(feed) if feed.count else evaluator.cache_if_small(_lazy_edits(feed), expect_few=True)
@@ -119,7 +119,7 @@ def _unread(snapshot: Snapshot, name: str) -> Relation | None:
         return None
     if name == "edits":
         after, last = _new_versions(snapshot)
-        feed = snapshot.tables.edits_between(after, last) if last > after else None
+        feed = snapshot.tables.reader.edits_between(after, last) if last > after else None
         return _lazy_edits(feed) if feed and feed.rows is None else None
     return of_edits(stored) if name == "receipts" else stored
 
@@ -136,7 +136,7 @@ class Loader:
         """Pin the tables that users write, unless the snapshot already does."""
         # `edits` comes first, so that the directory has every store that an edit names.
         unpinned = {
-            name: snapshot.tables.version(name) for name in ("edits", *DIRECTORY) if name not in snapshot.user_table_versions
+            name: snapshot.tables.log.version(name) for name in ("edits", *DIRECTORY) if name not in snapshot.user_table_versions
         }
         self._snapshot = replace(snapshot, user_table_versions={**snapshot.user_table_versions, **unpinned})
         self._evaluator = evaluator
@@ -169,7 +169,7 @@ class Loader:
                 sources = {name: _unread(deferred, name) for name in names if name not in self._scans}
                 needed = {name: rows for name, rows in sources.items() if rows is not None}
                 if needed:
-                    self._snapshot.tables.check_read_settings()
+                    self._snapshot.tables.location.sessions.check_read_settings()
                 self._scans |= self._evaluator.cache_all_if_small(needed, expect_few=True)
         except (LakeError, *SPARK_ERRORS) as error:
             logger.info("Reading the state tables one by one, because their shared query has failed: %r", error)
@@ -218,9 +218,9 @@ class Loader:
                 return current_rows(self._evaluator, self._scan(name).with_constant("deleted", False), REPLACEMENT_KEYS[name])
             case "state":
                 rows = state_rebuild.since_erased(self._since_restored(name), replicas=self._since_restored("replicas"))
-                return self._evaluator.view(state_rules.compacted(rows))
+                return self._evaluator.run_or_plan(state_rules.compacted(rows))
             case "agenda":
-                return self._evaluator.view(state_rebuild.pending_tasks(self._since_restored(name)))
+                return self._evaluator.run_or_plan(state_rebuild.pending_tasks(self._since_restored(name)))
         return self._scan(name)
 
     def _scan(self, name: str) -> Relation:

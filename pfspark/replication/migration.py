@@ -35,7 +35,7 @@ def migrate(head: Head, writer: LedgerWriter) -> LedgerRow:
         appended = append_round(tables, state.evaluator, opened_row.round + 1, rows)
     migrated = replace(
         opened_row, round=opened_row.round + 1, kind=RoundKind.MAINTAINED, format=FORMAT, began=began, ended=datetime.now(UTC),
-        versions={**opened_row.versions, **tables.versions(STATE_TABLES)}, facts=appended.digests, next_due=head.due_times(),
+        versions={**opened_row.versions, **tables.log.versions(STATE_TABLES)}, facts=appended.digests, next_due=head.due_times(),
     )  # fmt: skip
     return writer.record(migrated)
 
@@ -52,7 +52,7 @@ def upgrade_before_blocks(head: Head, writer: LedgerWriter, peers: Iterable[Peer
 def _require_no_committed_rows(head: Head) -> None:
     """Refuse a state table whose rows would become visible. Those of an interrupted migration would not."""
     tables, row = head.snapshot.tables, head.snapshot.row
-    adopted = replace(head.snapshot, row=replace(row, versions=tables.versions(STATE_TABLES)), reads_latest=True)
+    adopted = replace(head.snapshot, row=replace(row, versions=tables.log.versions(STATE_TABLES)), reads_latest=True)
     for name in STATE_TABLES:
         if not head.state.evaluator.run(adopted.relation(name, cache=True).node).is_empty:
             raise table_creation.name_taken(tables, name)

@@ -49,7 +49,7 @@ def redate_edits(head: Head, now: datetime) -> bool:
     """Append the `corrected_edits`, and return whether there were any."""
     if (edits := corrected_edits(head, now)).is_empty:
         return False
-    head.snapshot.tables.append("edits", head.state.evaluator.writable(edits))
+    head.snapshot.tables.writer.append("edits", head.state.evaluator.rows_to_append(edits))
     logger.warning(
         "Gave the present time to %s from a clock that was ahead. Check the system time of the machines that use this lake.",
         counted(edits.estimated_rows, "pending edit"),

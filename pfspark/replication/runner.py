@@ -287,10 +287,10 @@ class Runner:
     def _user_versions(self, snapshot: Snapshot) -> dict[str, int]:
         """Return the latest versions of `edits` and of a directory that has every store that these edits name."""
         known = snapshot.user_table_versions.get("edits", snapshot.row.versions["edits"])
-        committed = max(known, self.tables.known_commits.lowest_version("edits"))
-        versions = self.tables.versions((*DIRECTORY, "edits"))
+        committed = max(known, self.tables.log.memory.known_commits.lowest_version("edits"))
+        versions = self.tables.log.versions((*DIRECTORY, "edits"))
         if versions["edits"] > committed:  # such an edit may be newer than the lookup of the directory
-            versions |= self.tables.versions(DIRECTORY)
+            versions |= self.tables.log.versions(DIRECTORY)
         return versions
 
     def _lake_versions(self) -> LakeVersions:
@@ -347,7 +347,7 @@ class Runner:
             logger.warning("Postponing the round: %s", error)
             return RoundResult()
         if self._writer is not None:
-            self._has_lent_writer = self.tables.maintenance_needs_lock()
+            self._has_lent_writer = self.tables.sidecars.maintenance_needs_lock()
             if self._has_lent_writer:
                 self.release_writer()
         return result
@@ -459,9 +459,9 @@ class Runner:
     ) -> RoundResult:  # fmt: skip
         self._validate_session()
         upgrade_before_blocks(head, writer, peers)
-        self.tables.compact_small_files()
+        self.tables.compactor.compact_by_file_count()
         if head.hosts:
-            self.tables.compact_remote_ledger(head.snapshot.row.round)
+            self.tables.compactor.compact_by_round(head.snapshot.row.round)
         with labels.in_round(head.snapshot.row.round + 1):
             incoming = self.exchange.pull(head, head.state, peers, round_times, dry_run=False)
             outputs = execute_round(head, head.state, round_times, self.disconnected, flush=flush)
@@ -520,7 +520,7 @@ class Runner:
             writer=writer.name,
             turns=round_times,
             began=began,
-            versions={**previous.versions, **tables.versions(sorted(tables_to_refresh)), **user_versions},
+            versions={**previous.versions, **tables.log.versions(sorted(tables_to_refresh)), **user_versions},
             ended=datetime.now(UTC),
             cursors={**carried, **edits_cursor, **refreshed, **invalid},
             counts=appended.counts | {name: -rows for name, (rows, _) in removals.items()},

@@ -161,7 +161,7 @@ class ReplicationState(WithAliases):
         if isinstance(rows, Relation):
             return rows.select(SCHEMAS[name])
         relation = Relation.of(rows, SCHEMAS[name])
-        return relation if relation.is_cached else self.evaluator.spilled(relation)
+        return relation if relation.is_cached else self.evaluator.move_to_executors(relation)
 
     def update(self, updates: Mapping[str, Relation]) -> None:
         """Apply materialized updates (`rules.transitions`). Rows without a `deleted` column replace the rows of their keys."""

@@ -54,7 +54,7 @@ def materialized(rows: DataFrame) -> DataFrame:
 
 @rule(like="rows", recomputed=True)
 def with_known_count(rows: DataFrame) -> DataFrame:
-    """Like `materialized`, but a large result is not copied: its readers compute it from the inputs of the `inline` rule."""
+    """Return the rows unchanged and counted. A large result is not copied: its readers compute it from the rule's inputs."""
     return rows
 
 

@@ -49,13 +49,13 @@ class LakeWriter:
 
     def begin(self, rows: Mapping[str, Sequence[Mapping[str, Any]]]) -> None:
         """Write the directory and the stores' initial changes, replicas and state."""
-        self._tables.append("organizations", rows_of("organizations", self._entries.values()))
+        self._tables.writer.append("organizations", rows_of("organizations", self._entries.values()))
         dated = {
             name: [{"at": self._scenarios[row["org"]].start, **row} for row in table_rows] for name, table_rows in rows.items()
         }
         directory = {"stores": [self._with_interval(row) for row in dated["stores"]], "links": dated.get("links", ())}
         for name, entries in directory.items():
-            self._tables.append(name, rows_of(name, entries))
+            self._tables.writer.append(name, rows_of(name, entries))
         initial = {
             name: Relation.of(dated.get(name, ()), schema_of(name, ("round",))) for name in ("changes", "state", "replicas")
         }
@@ -74,7 +74,7 @@ class LakeWriter:
         """Write a round. Directory changes and edits are written before its outputs, as they are in a regular lake."""
         self._write_suspensions(round_times, suspended)
         if edits:
-            self._tables.append("edits", rows_of("edits", edits))
+            self._tables.writer.append("edits", rows_of("edits", edits))
         assert isinstance(outputs, ArrowTables)
         self._write(stored_outputs(outputs), round_times, due)
 
@@ -103,7 +103,7 @@ class LakeWriter:
                 self._entries[org] = {**entry, "suspended": org in suspended, "at": max(now, entry["at"] + TICK)}
                 changed.append(self._entries[org])
         if changed:
-            self._tables.append("organizations", rows_of("organizations", changed))
+            self._tables.writer.append("organizations", rows_of("organizations", changed))
 
     def _write(
         self,
@@ -116,7 +116,7 @@ class LakeWriter:
         number = self._writer.last.round + 1
         self._rounds.append((number, round_times))
         counts, digests = append_round(self._tables, Evaluator(self._tables.session, FILE_MATERIALIZER), number, outputs)
-        versions = self._tables.versions(name for name in TABLES if name != LEDGER)
+        versions = self._tables.log.versions(name for name in TABLES if name != LEDGER)
         cursors, ended = {"edits": versions["edits"]}, datetime.now(UTC)
         kind = RoundKind.RESTORED if restored else RoundKind.PLAYED if round_times else RoundKind.CREATED
         row = LedgerRow(

@@ -137,7 +137,7 @@ def _copy_per_variant(state: ReplicationState, org: str, scenarios: Mapping[str,
     evaluator, org_state = state.evaluator, state.restricted(organizations([org]))
     variants = Relation.of(({"org": org, "variant": name} for name in scenarios), "org string, variant string").node
     copies = {name: _copy_for_variants(org_state.node(name), variants=variants) for name in SCHEMAS if name != "links"}
-    changes = evaluator.view(copies.pop("changes"))  # the largest table, of which rounds read only a few folders
+    changes = evaluator.run_or_plan(copies.pop("changes"))  # the largest table, of which rounds read only a few folders
     links = [row for name, scenario in scenarios.items() for row in initial_state.links(replace(scenario, name=name))]
     return ReplicationState(
         evaluator.session, {**evaluator.run_all(copies), "changes": changes, "links": links}, state.materializer

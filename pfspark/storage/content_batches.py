@@ -9,15 +9,15 @@ from pyspark.sql import DataFrame
 from pyspark.sql import functions as F
 
 from pfspark.spark.runtime.tuning import local_iterator
-from pfspark.storage.delta.table_io import TableIO
+from pfspark.storage.backends.backend import Backend
 
 BATCH_BYTES = 128 << 20
 """The size of the files after which a batch ends."""
 
 
-def conditions(tables: TableIO, keys: DataFrame) -> list[str]:
+def conditions(tables: Backend, keys: DataFrame) -> list[str]:
     """Return SQL conditions on the time of storage that together select each row with one of the `keys` once."""
-    if tables.local_dir is None or tables.is_within("content", None, sys.maxsize, BATCH_BYTES):
+    if not tables.sidecars.has_locks or tables.driver.is_within("content", None, sys.maxsize, BATCH_BYTES):
         return ["true"]
     stored = keys.sparkSession.sql(f"SELECT hash, at, _metadata.file_path, _metadata.file_size FROM {tables.name('content')}")
     files = stored.join(keys, keys.columns, "left_semi").groupBy("file_path", "file_size")

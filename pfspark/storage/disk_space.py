@@ -5,8 +5,6 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
-from pfspark.storage.delta.table_io import TableIO
-
 LAKE_RESERVE = 64 << 20
 """The space that a large file must leave on the disk of a lake, for rounds and small files."""
 
@@ -17,10 +15,3 @@ def shortage(directory: int | Path, size: int, disk: str) -> str | None:
     if not status.f_blocks or (free := status.f_bavail * status.f_frsize) >= size:
         return None
     return f"it does not fit on {disk}: it needs {-(-size // 2**20):,} MiB, and {free // 2**20:,} MiB are free"
-
-
-def shortage_in_lake(tables: TableIO, size: int) -> str | None:
-    """Return the `shortage` of a local lake's disk, or None for a lake elsewhere, whose free space is unknown."""
-    if tables.local_dir is None or not size:
-        return None
-    return shortage(tables.local_dir / "content", size + LAKE_RESERVE, f"the disk of the lake at {tables.where}")

@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 import os
 from collections.abc import Iterator, Mapping
-from contextlib import contextmanager, nullcontext
+from contextlib import contextmanager
 from functools import partial
 from typing import Any
 from uuid import uuid4
@@ -21,12 +21,11 @@ from pfspark.spark.data.relation import Relation
 from pfspark.spark.jobs.threads import inheriting_thread_pool
 from pfspark.spark.runtime.quiet_logging import suppress_error_logs
 from pfspark.spark.scratch.checkpoint import rebound
-from pfspark.storage.delta import delta_log, quoting, table_creation
-from pfspark.storage.delta.table_io import THREADS, TableIO
+from pfspark.storage.backends.backend import Backend
+from pfspark.storage.backends.spark.files import Occupancy
+from pfspark.storage.backends.spark.location import THREADS
+from pfspark.storage.delta import quoting, table_creation
 from pfspark.storage.failures import SPARK_ERRORS, as_damage_error, is_missing, read_cause
-from pfspark.storage.recovery import durability, torn_commits
-from pfspark.storage.rounds.ledger import LEDGER
-from pfspark.storage.sidecars.locks import append_lock
 from pfspark.storage.tables import Tables
 
 logger = logging.getLogger(__name__)
@@ -38,7 +37,7 @@ COMPACTION_INTERVAL = 100
 """The publications between two compactions. `maintain` does not know a lake's targets."""
 
 
-class PublicationTarget(TableIO):
+class PublicationTarget(Backend):
     """A schema or a directory outside a lake, with the tables of `published_schemas`."""
 
     def __init__(self, lake: Tables, where: str | os.PathLike[str]) -> None:
@@ -51,7 +50,7 @@ class PublicationTarget(TableIO):
         if not os.fspath(where).strip():
             raise UsageError("The publication target is empty. Specify a directory, a URL or CATALOG.SCHEMA.")
         super().__init__(lake.spark, where, lambda point: lake.hook(f"{point} of a publication"))
-        if lake.contains(self):
+        if lake.location.contains(self.location):
             raise RefusedError(f"Cannot publish to {self.where}, which is part of the lake. Choose a location outside it.")
         self._lake = lake
 
@@ -66,13 +65,13 @@ class PublicationTarget(TableIO):
             LakeError: If a table cannot be read or written.
         """
         try:
-            self._recover()
+            self.recovery.recover_synced_tables(ALL_TABLES)  # first, so that the tables' owner can be read
             if missing := self._missing_tables(lake_id):
-                self._create_location()
-            with append_lock(self.local_dir) if self.local_dir else nullcontext():
+                self.location.create()
+            with self.sidecars.append_lock():
                 if missing:  # another publisher may have held the lock
-                    self._create_tables(self._missing_tables(lake_id) if self.local_dir else missing, lake_id)
-                yield self.versions(PUBLISHED_TABLES)
+                    self._create_tables(self._missing_tables(lake_id) if self.sidecars.has_locks else missing, lake_id)
+                yield self.log.versions(PUBLISHED_TABLES)
         except (*SPARK_ERRORS, OSError) as error:
             raise LakeError(f"Cannot publish to {self.where}: {read_cause(error)}. Fix the cause and publish again.") from error
 
@@ -89,18 +88,9 @@ class PublicationTarget(TableIO):
                 "table, or delete its directory. The next publication creates it again, without its history."
             ) from error
 
-    def _recover(self) -> None:
-        """Set aside the commits that a power failure left incomplete, so that the published tables can be read.
-
-        This runs before the tables' owner is checked, but must not touch unrelated data: a shallow clone would count as
-        incomplete. Only lakes and publications sync their commits, so recovery is limited to synced tables outside a lake.
-        """
-        if (directory := self.local_dir) and not (directory / LEDGER).exists():
-            torn_commits.discard(directory, [name for name in ALL_TABLES if delta_log.synced_version(directory / name) >= 0])
-
     def _missing_tables(self, lake_id: str) -> list[str]:
         """Return the tables to create. Raise `RefusedError` if unrelated data or another lake's publication has taken a name."""
-        with self.threads() as threads:
+        with self.location.threads() as threads:
             owners = dict(zip(ALL_TABLES, threads.map(self._owner, ALL_TABLES), strict=True))
         for name, owner in owners.items():
             if owner not in (None, lake_id):
@@ -112,21 +102,15 @@ class PublicationTarget(TableIO):
 
     def _owner(self, name: str) -> str | None:
         """Return the ID of a table's publishing lake, an empty string for unrelated data, or None if the name is free."""
-        if self.local_dir and delta_log.latest_version(table_dir := self.local_dir / name) is None:
-            files = (each for each in table_dir.rglob("*") if each.parent.name != delta_log.LOG and not each.is_dir())
-            return "" if table_dir.is_file() or any(files) else None
+        if (occupancy := self.files.occupancy(name)) is not Occupancy.UNKNOWN:
+            return "" if occupancy is Occupancy.OTHER_DATA else None
         try:
             with suppress_error_logs():
-                return self.properties(name).get(LAKE_PROPERTY, "")
+                return self.log.properties(name).get(LAKE_PROPERTY, "")
         except LakeError as error:
             if error.__cause__ and is_missing(error.__cause__):
                 return None
             raise
-
-    def _create_location(self) -> None:
-        self.create_schema()
-        if self.local_dir:
-            durability.make_directory(self.local_dir)
 
     def _create_tables(self, names: list[str], lake_id: str) -> None:
         """Create tables that are marked as this lake's. Remove the versions of their dropped predecessors from `publications`."""
@@ -134,24 +118,24 @@ class PublicationTarget(TableIO):
 
         def create(name: str) -> None:
             self.spark.sql(f"CREATE TABLE {self.name(name)} {table_creation.definition(self, ALL_TABLES[name], properties)}")
-            self.sync(name)
+            self.commits.sync(name)
 
         if names and PUBLICATIONS.name not in names:  # a new table uses the versions of the dropped one again
             kept = f"map_filter(versions, (name, version) -> name NOT IN ({', '.join(map(quoting.literal, names))}))"
-            self._modify(PUBLICATIONS.name, self.spark, f"UPDATE {self.name(PUBLICATIONS.name)} SET versions = {kept}")
+            self.writer.modify(PUBLICATIONS.name, self.spark, f"UPDATE {self.name(PUBLICATIONS.name)} SET versions = {kept}")
         with inheriting_thread_pool(self.spark, THREADS) as threads:
             list(threads.map(create, names))
 
     def last_publication(self) -> dict[str, Any] | None:
         """Return the last row of `publications`, or None if there is none."""
         with self._reporting_damage():
-            rows = to_arrow(self.read_raw(PUBLICATIONS.name).orderBy(F.desc("publication")).limit(1)).to_pylist()
+            rows = to_arrow(self.reader.read_raw(PUBLICATIONS.name).orderBy(F.desc("publication")).limit(1)).to_pylist()
         return next(({**row, "versions": dict(row["versions"])} for row in rows), None)
 
     def has_same_rows(self, earlier: Mapping[str, int], later: Mapping[str, int]) -> bool:
         """Return whether only maintenance has changed the tables between two sets of versions."""
         return later.keys() <= earlier.keys() and all(
-            version == earlier[name] or earlier[name] < version <= self.last_equivalent_version(name, earlier[name])
+            version == earlier[name] or earlier[name] < version <= self.log.last_equivalent_version(name, earlier[name])
             for name, version in later.items()
         )
 
@@ -159,7 +143,7 @@ class PublicationTarget(TableIO):
         """Return whether a version of a table has exactly these rows."""
         with self._reporting_damage():
             new = rebound(rows.frame(self.spark), self.spark)
-            return _differences(PUBLISHED_TABLES[name], self.read_raw(name, version), new).isEmpty()
+            return _differences(PUBLISHED_TABLES[name], self.reader.read_raw(name, version), new).isEmpty()
 
     def update(self, rows: Mapping[str, Relation], versions: Mapping[str, int]) -> tuple[dict[str, int], dict[str, int]]:
         """Make the tables equal to `rows`, starting from the given versions. A table that is already equal gets no commit.
@@ -173,14 +157,14 @@ class PublicationTarget(TableIO):
         new = {name: rebound(each.frame(self.spark), self.spark) for name, each in rows.items()}
         with self._reporting_damage(), inheriting_thread_pool(self.spark, THREADS) as threads:
             differences = {
-                name: _differences(table, self.read_raw(name, versions[name]), new[name])
+                name: _differences(table, self.reader.read_raw(name, versions[name]), new[name])
                 for name, table in PUBLISHED_TABLES.items()
             }
             totals = to_arrow_together([frame.agg(F.count("*").alias("rows")) for frame in differences.values()])
             counts = {name: total["rows"][0].as_py() for name, total in zip(differences, totals, strict=True)}
             changed = [name for name, count in counts.items() if count]
             committed = dict(zip(changed, threads.map(self._merge, changed, map(differences.__getitem__, changed)), strict=True))
-        written = self.versions(changed)
+        written = self.log.versions(changed)
         for name in changed:
             if not (committed[name] and self._has_one_write(name, versions[name], written[name])):
                 raise LakeError(f"Another process has written table `{name}` in {self.where} meanwhile. Publish again.")
@@ -188,7 +172,9 @@ class PublicationTarget(TableIO):
 
     def _has_one_write(self, name: str, before: int, after: int) -> bool:
         """Return whether at most one commit between two versions has changed rows. Delta may have compacted the table too."""
-        return after == before + 1 or self.has_same_rows({name: self.last_equivalent_version(name, before) + 1}, {name: after})
+        return after == before + 1 or self.has_same_rows(
+            {name: self.log.last_equivalent_version(name, before) + 1}, {name: after}
+        )
 
     def _merge(self, name: str, differences: DataFrame) -> bool:
         """Merge the result of `_differences` into a published table, and return whether any row changed."""
@@ -204,7 +190,7 @@ class PublicationTarget(TableIO):
         differences.createOrReplaceTempView(view)
         try:
             self.hook(f"before {name}")
-            [result] = self._modify(name, self.spark, statement).collect()
+            [result] = self.writer.modify(name, self.spark, statement).collect()
             self.hook(f"after {name}")
             return bool(result["num_affected_rows"])
         finally:
@@ -212,12 +198,12 @@ class PublicationTarget(TableIO):
 
     def record(self, publication: Mapping[str, Any]) -> None:
         """Append a row to `publications`, and compact the tables after every `COMPACTION_INTERVAL` publications."""
-        self.save(PUBLICATIONS.name, Relation.of([publication], PUBLICATIONS.ddl).frame(self.spark), "append", {})
+        self.writer.save(PUBLICATIONS.name, Relation.of([publication], PUBLICATIONS.ddl).frame(self.spark), "append", {})
         if publication["publication"] % COMPACTION_INTERVAL == 0:
             for name in ALL_TABLES:
                 try:
                     for statement in ("OPTIMIZE", "VACUUM"):
-                        self._modify(name, self.spark, f"{statement} {self.name(name)}")
+                        self.writer.modify(name, self.spark, f"{statement} {self.name(name)}")
                 except LakeError as error:  # such as a table that only its catalog may maintain
                     logger.warning("Cannot compact the published table `%s`: %s", name, error)
 

@@ -22,12 +22,13 @@ from pfspark.errors import LakeError
 from pfspark.model.schemas import OPTIONAL_TABLES, STORED_TABLES, TABLES
 from pfspark.spark import connect
 from pfspark.spark.data import limits
-from pfspark.spark.data.conversion import arrow_schema_of, empty_frame, local_frame, rows_of, schema_of, struct, to_arrow_together
+from pfspark.spark.data.conversion import empty_frame, local_frame, rows_of, schema_of, struct, to_arrow_together
 from pfspark.spark.data.matches import Matches, arrow_filter, matches_nothing, matching_rows
 from pfspark.spark.data.relation import Relation, Unfetched, conformed
 from pfspark.spark.runtime.quiet_logging import suppress_error_logs
-from pfspark.storage.delta import delta_log, delta_rs, fetching, table_creation
-from pfspark.storage.delta.table_io import TableIO, projection
+from pfspark.storage.backends.backend import Backend
+from pfspark.storage.backends.table_rows import projection
+from pfspark.storage.delta import delta_log, delta_rs, table_creation
 from pfspark.storage.failures import SPARK_ERRORS, as_damage_error, damage_error, is_missing, read_error, short_cause
 from pfspark.storage.rounds import ledger_queries, ledger_scans
 from pfspark.storage.rounds.ledger import LEDGER, ROUND_TABLES, USER_TABLES, LedgerRow, RestoredStore
@@ -56,7 +57,7 @@ class Snapshot(WithAliases):
     A reader therefore sees exactly one round, even while rounds or maintenance run concurrently.
     """
 
-    tables: TableIO
+    tables: Backend
     row: LedgerRow
     summary: LedgerSummary
     user_table_versions: Mapping[str, int] = field(default_factory=dict)
@@ -71,7 +72,7 @@ class Snapshot(WithAliases):
     is_past: bool = False
     """Whether the round was selected by `as_of`. No round pins an optional table, so its rows are then selected by time."""
     defers_reads: bool = False
-    """Whether `read` uses `TableIO.read_deferred`. After a failure, the caller must read again without it to learn the cause."""
+    """Whether `read` uses `SparkReader.read_deferred`. To learn why a read has failed, repeat it without this."""
 
     @property
     def restores(self) -> Mapping[int, tuple[RestoredStore, ...]]:
@@ -85,7 +86,7 @@ class Snapshot(WithAliases):
 
     @property
     def first_round(self) -> int:
-        """See `LedgerSummary`."""
+        """The first round whose table versions are those of this lake. It is later than 1 in a backup that Spark wrote."""
         return self.summary.first_round
 
     @property
@@ -95,7 +96,7 @@ class Snapshot(WithAliases):
             return self.summary.abandoned
         with ledger_queries.reporting_errors(self.tables):
             scan = partial(ledger_scans.list_opened_rounds, self.tables)
-            return self.tables.cached(LEDGER, "opened rounds", self.row.digest, scan)
+            return self.tables.log.memory.cached(LEDGER, "opened rounds", self.row.digest, scan)
 
     def as_committed(self) -> Snapshot:
         """Return the snapshot without the edits and directory changes since its round, so that no version is looked up."""
@@ -105,12 +106,12 @@ class Snapshot(WithAliases):
         """Read the committed rows that match the filter `keep` with delta-rs, or return None if Spark is required."""
         if self.is_unwritten(name):
             return rows_of(name, ()).select(list(columns or STORED_TABLES[name].names))
-        if not self.tables.is_read_on_driver:  # checked first, because resolving the version may need Spark
+        if not self.tables.driver.is_available:  # checked first, because resolving the version may need Spark
             return None
         filters = [*([] if keep is None else [keep]), *self._commit_filters(name)]
         if name in ROUND_TABLES and self.uncommitted_rounds is None:
             return None
-        return self.tables.arrow(name, self.version(name), reduce(operator.and_, filters) if filters else None, columns)
+        return self.tables.driver.arrow(name, self.version(name), reduce(operator.and_, filters) if filters else None, columns)
 
     def collect(self, names: Iterable[str]) -> dict[str, pa.Table]:
         """Return all rows of some small tables that users write. Spark reads only those that do not follow from the last call."""
@@ -119,23 +120,25 @@ class Snapshot(WithAliases):
         queried = dict(zip(unread, self._query_whole(unread), strict=True)) if unread else {}
         for name, rows in queried.items():
             if (version := self._reusable_version(name)) is not None:
-                self.tables.whole_tables[name] = version, rows
+                self.tables.log.memory.whole_tables[name] = version, rows
         return {name: queried[name] if rows is None else rows for name, rows in known.items()}
 
     def _reusable_version(self, name: str) -> int | None:
-        """Return the version at which a table is read, if it identifies the rows. A repair reuses local versions."""
-        return self.version(name) if self.tables.local_dir is None else None
+        """Return the version at which a table is read, if it identifies the rows."""
+        return None if self.tables.log.reuses_versions else self.version(name)
 
     def _without_query(self, name: str) -> pa.Table | None:
         if (rows := self.arrow(name)) is not None or (version := self._reusable_version(name)) is None:
             return rows
         was_empty = self.row.versions.get(name) == INITIAL_VERSION
-        known_version, rows = self.tables.whole_tables.get(name, (INITIAL_VERSION if was_empty else -1, rows_of(name, ())))
-        if (appended := self.tables.known_commits.appended(name, known_version, version)) is not None:
+        known_version, rows = self.tables.log.memory.whole_tables.get(
+            name, (INITIAL_VERSION if was_empty else -1, rows_of(name, ()))
+        )
+        if (appended := self.tables.log.memory.known_commits.appended(name, known_version, version)) is not None:
             rows = pa.concat_tables([rows, appended])
         elif version != known_version:
             return None
-        self.tables.whole_tables[name] = version, rows
+        self.tables.log.memory.whole_tables[name] = version, rows
         return rows
 
     def _query_whole(self, names: Sequence[str]) -> list[pa.Table]:
@@ -150,8 +153,8 @@ class Snapshot(WithAliases):
 
         If it fails, it runs again on this snapshot, which treats an absent optional table as empty and explains any other cause.
         """
-        if not self.tables.is_read_on_driver and connect.saves_requests(self.tables.spark):
-            self.tables.check_read_settings()
+        if not self.tables.driver.is_available and connect.saves_requests(self.tables.spark):
+            self.tables.location.sessions.check_read_settings()
             try:
                 with suppress_error_logs():
                     return query(replace(self, defers_reads=True))
@@ -204,7 +207,7 @@ class Snapshot(WithAliases):
         if name in ROUND_TABLES and self.uncommitted_rounds is None:
             return with_spark
         committed = reduce(operator.and_, self._commit_filters(name), pc.scalar(True))
-        return self.tables.add_driver_reader(with_spark, name, lambda: self.version(name), committed)
+        return self.tables.driver.with_fetch(with_spark, name, lambda: self.version(name), committed)
 
     def _spark_relation(self, name: str) -> Relation:
         return Relation(lambda _spark: self.read(name), schema=schema_of(name))
@@ -230,10 +233,7 @@ class Snapshot(WithAliases):
 
     def fetch_bodies(self, hashes: Collection[str]) -> Iterator[bytes]:
         """Yield the bodies with these hashes that can be read without Spark, in the order of storage and without a check."""
-        if table_dir := self.tables.local_path("content"):
-            wanted, schema = pc.field("hash").isin([*hashes]), arrow_schema_of("content", ["body"])
-            for page in fetching.fetch_pages(table_dir, self.version("content"), wanted, schema):
-                yield from page["body"].drop_null().to_pylist()
+        return self.tables.driver.bodies(hashes, lambda: self.version("content"))
 
     def read_if_small(self, name: str) -> pa.Table | None:
         """Read the committed rows of a small table, or return None if it is large or Spark is required."""
@@ -249,7 +249,7 @@ class Snapshot(WithAliases):
         return self._is_within(name, limits.cache_rows(), limits.MAX_BYTES // COMPRESSION)
 
     def _is_within(self, name: str, max_rows: int, max_bytes: int) -> bool:
-        return self.tables.is_read_on_driver and self.tables.is_within(name, self.version(name), max_rows, max_bytes)
+        return self.tables.driver.is_available and self.tables.driver.is_within(name, self.version(name), max_rows, max_bytes)
 
     def version(self, name: str) -> int | None:
         """Return the version at which a table is read, or None for the latest.
@@ -258,17 +258,17 @@ class Snapshot(WithAliases):
             DamageError: If a local table has lost a commit.
         """
         if name in OPTIONAL_TABLES:
-            self.tables.require_intact_log(name)
+            self.tables.log_checks.require_intact(name)
             return self.user_table_versions.get(name)
         if name in self.row.versions:
-            self.tables.require_intact_log(name, self.row.versions[name])
+            self.tables.log_checks.require_intact(name, self.row.versions[name])
         pinned = (
             self.user_table_versions if name in USER_TABLES else {} if self.reads_latest or name == LEDGER else self.row.versions
         )
         version = pinned.get(name)
         if version is not None and name in ROUND_TABLES and self.follows_compaction:
             with suppress(LakeError, *SPARK_ERRORS), suppress_error_logs():  # the read that follows reports the error
-                return self.tables.last_equivalent_version(name, version)
+                return self.tables.log.last_equivalent_version(name, version)
         return version
 
     def is_unwritten(self, name: str) -> bool:
@@ -369,12 +369,16 @@ class Snapshot(WithAliases):
             DamageError: If the table ends before that version.
         """
         try:
-            return self.tables.read_deferred(name, version) if self.defers_reads else self.tables.read_raw(name, version)
+            return (
+                self.tables.reader.read_deferred(name, version)
+                if self.defers_reads
+                else self.tables.reader.read_raw(name, version)
+            )
         except PySparkException as error:
             if version is None or not _is_unavailable_version(error):
                 raise
             try:
-                latest = self.tables.version(name)
+                latest = self.tables.log.version(name)
             except SPARK_ERRORS as refusal:  # a Delta Share has no history
                 raise LakeError(
                     f"Version {version} of table `{name}` in {self.tables.where} has expired, and no later one can be looked up "
@@ -383,12 +387,12 @@ class Snapshot(WithAliases):
             if latest < version:
                 raise damage_error(name, self.tables.where, delta_log.commit_name(version)) from error
             later_version = (
-                self.tables.last_append(name, version)
+                self.tables.log.last_append(name, version)
                 if name in ROUND_TABLES
-                else self.tables.last_equivalent_version(name, version)
+                else self.tables.log.last_equivalent_version(name, version)
             )
             logger.info("Reading version %d of %s, because version %d is past its retention", later_version, name, version)
-            rows = self.tables.read_raw(name, later_version)
+            rows = self.tables.reader.read_raw(name, later_version)
             # The summary does not know what a superseded writer has appended after the pinned version.
             return replace(self, reads_latest=True)._exclude_uncommitted(rows) if name in ROUND_TABLES else rows
 

@@ -10,34 +10,28 @@ from __future__ import annotations
 import contextlib
 import logging
 import os
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator
 from datetime import UTC, datetime, timedelta
-from functools import cached_property
-from pathlib import Path
-from typing import Any
 
 from pyspark.sql import DataFrame
 
 from pfspark.errors import BeforeFirstRoundError, LakeError, NewerFormatError, NoLakeError, NoPlaceError, UsageError
 from pfspark.model.constants import BIGINT_LIMIT, RoundKind
 from pfspark.model.round_tokens import TEMPLATE, RoundToken
-from pfspark.model.schemas import OPTIONAL_TABLES, STATE_TABLES, TABLES
+from pfspark.model.schemas import STATE_TABLES, TABLES
 from pfspark.spark.data.conversion import Session
-from pfspark.spark.lazy_session import Check, LazySession
 from pfspark.storage import locations
-from pfspark.storage.backup import backup_files
-from pfspark.storage.delta import delta_log, delta_rs, table_creation
-from pfspark.storage.delta.known_commits import KnownCommits
-from pfspark.storage.delta.table_io import Hook, TableIO
+from pfspark.storage.backends.backend import Backend
+from pfspark.storage.backends.spark.commits import Hook
+from pfspark.storage.backends.spark.log import LookupCost
+from pfspark.storage.delta import table_creation
 from pfspark.storage.failures import damage_error
-from pfspark.storage.recovery import damage, torn_commits
+from pfspark.storage.recovery import damage
 from pfspark.storage.rounds import ledger_queries, ledger_scans
 from pfspark.storage.rounds.ledger import FORMAT, LEDGER, USER_TABLES, AsOf, LedgerRow
 from pfspark.storage.rounds.ledger_summary import LedgerSummary
 from pfspark.storage.rounds.round_commit import LedgerWriter, Purpose
 from pfspark.storage.session_checks import storage_risk
-from pfspark.storage.sidecars import certificates, locks
-from pfspark.storage.sidecars.locks import UNKNOWN_VERSION, recorded_ledger_version
 from pfspark.storage.snapshot import INITIAL_VERSION, Snapshot
 
 logger = logging.getLogger(__name__)
@@ -45,7 +39,7 @@ logger = logging.getLogger(__name__)
 POLL_INTERVAL_S = 2.0
 """Seconds between checks for new edits and directory changes when rounds run in real time."""
 REMOTE_POLL_INTERVAL_S = 30.0
-"""The same if the lake or a peer is not a local directory. Each check then costs billed requests or queries a catalog."""
+"""Seconds between these checks if the lake or a peer is not a directory, so that each costs billed requests or a query."""
 MIN_FILE_RETENTION = timedelta(days=1)
 """Time after a round during which its files are assumed not to be vacuumed.
 
@@ -53,7 +47,7 @@ Delta refuses a shorter retention than the table's `delta.deletedFileRetentionDu
 """
 
 
-class Tables(TableIO):
+class Tables(Backend):
     """The tables of one lake, with the ledger that determines which rows are committed."""
 
     _last_snapshot: Snapshot | None = None
@@ -69,12 +63,12 @@ class Tables(TableIO):
         table_creation.prepare_location(tables)
         if risk := storage_risk(tables.where, lambda: tables.spark):
             logger.warning("%s", risk)
-        with tables.threads() as threads:
+        with tables.location.threads() as threads:
             is_new = dict(
                 zip(TABLES, threads.map(lambda name: table_creation.create(tables, name, history), TABLES), strict=True)
             )
         now = datetime.now(UTC)
-        versions = {name: INITIAL_VERSION if is_new[name] else tables.version(name) for name in TABLES if name != LEDGER}
+        versions = {name: INITIAL_VERSION if is_new[name] else tables.log.version(name) for name in TABLES if name != LEDGER}
         cursors = {"edits": versions["edits"]}
         with tables.writing() as writer:
             writer.record(
@@ -101,11 +95,6 @@ class Tables(TableIO):
         if not all(map(locations.is_absolute_directory, peers)):
             _ = self.spark
 
-    def size_session_by(self, check: Check) -> None:
-        """Add a check for much work, if pfspark is still to start the session."""
-        if isinstance(self._spark, LazySession):
-            self._spark.checks.append(check)
-
     def poll_interval_s(self, peers: Iterable[str]) -> float:
         """Return the seconds between checks of this lake and of those at the `peers` locations."""
         is_cheap = self.lists_versions_cheaply and all(map(locations.is_absolute_directory, peers))
@@ -113,72 +102,20 @@ class Tables(TableIO):
 
     @property
     def lists_versions_cheaply(self) -> bool:
-        """Whether `version` costs a directory listing, instead of a query or a listing of a whole log on an object store."""
-        return self.local_dir is not None
+        """Whether a lookup of a version costs a directory listing, instead of a query or requests over a network."""
+        return self.log.lookup_cost is LookupCost.LISTING
 
-    @property
-    def appends_without_spark(self) -> bool:
-        """Whether rows on the driver are appended without a Spark job, so that they are best prepared there too."""
-        return self.uses_delta_rs
-
-    @property
-    def address(self) -> str:
-        """The location under which any session finds this lake, whatever its default file system."""
-        return self.where if self.local_dir is None else f"file:{self.where}"
-
-    def is_stored_at(self, directory: bytes) -> bool:
-        """Return whether the lake is this local directory, whose path must contain no links."""
-        return self._real_path == directory
-
-    @cached_property
-    def _real_path(self) -> bytes | None:
-        return None if self.local_dir is None else os.fsencode(os.path.realpath(self.local_dir))
-
-    def contains(self, other: TableIO) -> bool:
-        """Return whether other tables have the same location as this lake, or one inside it."""
-        outer, inner = (Path(each.where) if each.local_dir is None else each.local_dir.resolve() for each in (self, other))
-        return inner.is_relative_to(outer)
-
-    def sync_lock(self, account: str) -> contextlib.AbstractContextManager[bool] | None:
-        """Return the lock that admits one sync of an IMAP account (`locks.sync_lock_if_free`), or None if there are no locks."""
-        return None if self.local_dir is None else locks.sync_lock_if_free(self.local_dir, account)
-
-    def announcing_maintenance(self) -> contextlib.AbstractContextManager[Callable[[], None]]:
-        """See `locks.announcing_maintenance`. Without locks, no writer waits for the steps of maintenance."""
-        return contextlib.nullcontext(lambda: None) if self.local_dir is None else locks.announcing_maintenance(self.local_dir)
-
-    def maintenance_needs_lock(self) -> bool:
-        """Return whether `maintain` is running, and cannot proceed while another process keeps the writer role."""
-        return self.local_dir is not None and locks.is_maintenance_announced(self.local_dir)
-
-    def save_certificate(self, certificate: Mapping[str, Any], at: datetime) -> None:
-        """Keep the result of an audit, if the lake can store files beside its tables."""
-        if self.local_dir is not None:
-            certificates.save(self.local_dir, certificate, at)
+    def last_round_without_spark(self) -> int | None:
+        """Return the highest round number in the ledger, or None if that takes a Spark query."""
+        return self.driver.last_round()
 
     def recover(self) -> None:
-        """Finish an interrupted backup into a local lake, and set aside the commits that a power failure left incomplete."""
-        if (lake := self.local_dir) is None:
-            return
-        backup_files.publish(lake)
-        torn_commits.discard(lake, OPTIONAL_TABLES)
-        # A writer starts a ledger commit only after the previous one is on disk.
-        ledger = lake / LEDGER
-        torn_commits.discard(
-            lake, [LEDGER], lambda _: max(recorded_ledger_version(lake), delta_log.Log.tail(ledger).latest - 1, 0)
-        )
-        if not self.damaged_log_files(LEDGER):  # otherwise it is unknown which versions are pinned
-            names = (name for name in TABLES if name != LEDGER)
-            torn_commits.discard(lake, names, lambda name: self.snapshot().row.versions.get(name, UNKNOWN_VERSION))
+        """Finish an interrupted backup into the lake, and set aside the commits that a power failure left incomplete."""
+        self.recovery.recover_lake(lambda: self.snapshot().row)
 
     def damaged_files(self) -> list[damage.Damage]:
-        """Return the damaged files of a local lake's last round and optional tables. Another process may be writing."""
-        if self.local_dir is None:
-            return []
-        row = self.snapshot().row
-        lost = damage.lost_ledger_commit(self.local_dir, row)
-        found = damage.find(self.local_dir, row, table_creation.optional_tables(self))
-        return [*found, *([lost] if lost and self.last_round() == row.round else [])]
+        """Return the files of the last round and the optional tables that are found to be damaged without a query."""
+        return self.recovery.damaged_files(lambda: self.snapshot().row, lambda: table_creation.optional_tables(self))
 
     @staticmethod
     def require_lake(where: str | os.PathLike[str], *, needs_ledger: bool = True) -> None:
@@ -203,9 +140,9 @@ class Tables(TableIO):
         Raises:
             UsageError: If `as_of` is a `RoundToken` of another history.
         """
-        self._check_local_ledger()
+        self._check_ledger_files()
         with ledger_queries.reporting_errors(self):
-            row, summary = self.unless_changed(LEDGER, "last round", self._read_last_round)
+            row, summary = self.log.unless_changed(LEDGER, "last round", self._read_last_round)
             if as_of is not None:
                 return self._past_snapshot(self._row_as_of(as_of, org, row), summary)
         follows_maintenance = self.lists_versions_cheaply or datetime.now(UTC) - row.ended > MIN_FILE_RETENTION
@@ -213,7 +150,7 @@ class Tables(TableIO):
         if not self.lists_versions_cheaply:
             if self._last_snapshot and self._last_snapshot.row.digest != row.digest:
                 # The lake may have been replaced by one that has other rows under the same table versions.
-                self.known_commits, self.whole_tables = KnownCommits(), {}
+                self.log.memory.forget_rows()
             self._last_snapshot = snapshot
         return snapshot
 
@@ -224,16 +161,13 @@ class Tables(TableIO):
         self._require_format(row.format)
         return row, known.summary if known and known.row == row else ledger_queries.summary_at(self, row)
 
-    def _check_local_ledger(self) -> None:
-        """Check what a local log shows about the rows before the last, which a snapshot does not read."""
-        if self.lists_versions_cheaply and (table_dir := self.local_path(LEDGER)):
-            paths, highest_format = self.unless_changed(
-                LEDGER, "files", lambda: (delta_rs.paths(table_dir), delta_rs.maximum(table_dir, None, "format"))
-            )
-            self._require_format(highest_format or 0)
-            for path in paths or ():
-                if not path.exists():
-                    raise damage_error(LEDGER, self.where, path.name)
+    def _check_ledger_files(self) -> None:
+        """Check what the log shows about the rows before the last, which a snapshot does not read."""
+        paths, highest_format = self.log_checks.ledger_files()
+        self._require_format(highest_format)
+        for path in paths:
+            if not path.exists():
+                raise damage_error(LEDGER, self.where, path.name)
 
     def _require_format(self, number: int) -> None:
         if number > FORMAT:
@@ -246,7 +180,9 @@ class Tables(TableIO):
         if isinstance(as_of, datetime):
             time = as_of if as_of.tzinfo else as_of.replace(tzinfo=UTC)
             marker = last.digest, time, org  # one command resolves its time repeatedly
-            number = self.cached(LEDGER, "round at", marker, lambda: ledger_scans.round_at(self.read_ledger(), time, org))
+            number = self.log.memory.cached(
+                LEDGER, "round at", marker, lambda: ledger_scans.round_at(self.reader.read_ledger(), time, org)
+            )
             if number is None:
                 raise BeforeFirstRoundError(
                     f"The lake at {self.where} has no round at or before {as_of:%Y-%m-%dT%H:%M:%SZ}. Choose a later time."
@@ -278,15 +214,12 @@ class Tables(TableIO):
         """Return the last result of `snapshot()` if a new one would take a query. Rounds may have been committed since."""
         return self._last_snapshot or self.snapshot()
 
-    def damaged_log_files(self, name: str) -> list[str]:
-        """Return the missing or corrupt log files of a table. A state table is not expected until the ledger pins it."""
-        files = super().damaged_log_files(name)
-        if not files or name not in STATE_TABLES:
-            return files
+    def _expects_table(self, name: str) -> bool:
+        """Return whether it is damage if a table has no log. A state table is not expected until the ledger pins it."""
         try:
-            return files if name in self.snapshot().row.versions else []
+            return name not in STATE_TABLES or name in self.snapshot().row.versions
         except LakeError:  # the format is unknown, and the damage to the ledger is reported for that table
-            return []
+            return False
 
     def read(self, name: str, as_of: AsOf = None, org: str | None = None) -> DataFrame:
         """Return the committed rows of a table, at the latest round or `as_of` a round or time (see `snapshot`)."""

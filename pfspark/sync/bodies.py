@@ -40,7 +40,7 @@ def with_bodies(sync: SyncPass, rows: Relation, order: Sequence[str]) -> Iterato
 
 
 def with_bodies_in_any_order(sync: SyncPass, rows: Relation, order: Sequence[str]) -> Iterator[tuple[JsonRecord, bytes | None]]:
-    """Do the same as `with_bodies`, but take many bodies as they are stored if that needs no Spark, which would shuffle them."""
+    """Yield rows with their bodies, like `with_bodies`. Many come in the order of storage if that avoids a shuffle by Spark."""
     snapshot = sync.store.current().snapshot
     if snapshot and rows.rows is not None and not rows.is_empty and not _fit_in_memory(rows):
         waiting = defaultdict[str, list[JsonRecord]](list)

@@ -48,13 +48,13 @@ def exclusive(tables: Tables, scope: Mapping[str, str], *, is_deferred: bool = F
     A lease that `is_deferred` starts with the first such call, so that a sync without work commits nothing. From then on, a
     thread renews it until the block ends. The function shows that the sync does not hang, and raises if a renewal has failed.
     """
-    lock = tables.sync_lock(scope["endpoint"])
+    lock = tables.sidecars.sync_lock(scope["endpoint"])
     return _Lease(tables, scope).held(is_deferred) if lock is None else _locked(lock, scope["endpoint"])
 
 
 def locked_if_local(tables: Tables, endpoint: str) -> AbstractContextManager[bool]:
     """Lock one table of a schema that the caller has locked, and yield whether it was free. A lease covers all its tables."""
-    return tables.sync_lock(endpoint) or nullcontext(True)
+    return tables.sidecars.sync_lock(endpoint) or nullcontext(True)
 
 
 def _overlaps(endpoint: str) -> Column:
@@ -138,7 +138,7 @@ class _Lease:
         self._written = max(datetime.now(UTC), self._written + TICK)
         silent_s = int((self._written - self._last_sign).total_seconds())
         row = {**self._scope, **LeaseRecord(id=self._id, holder=self._holder, silent_s=silent_s).row()}
-        self._tables.append(IMAP_MAPPING, rows_of(IMAP_MAPPING, [row | {"deleted": deleted, "at": self._written}]))
+        self._tables.writer.append(IMAP_MAPPING, rows_of(IMAP_MAPPING, [row | {"deleted": deleted, "at": self._written}]))
 
     def _renew_if_due(self, since: datetime) -> None:
         if self._written > datetime.now(UTC) + LEASE:  # the clock was set back, and no row could replace the last one

@@ -49,13 +49,13 @@ def new_health(store: AnyStore, target: str, lock_name: str) -> Health:
 
 def forget(tables: Tables, *syncs: Health) -> None:
     """Delete the health and the held deletions of some syncs."""
-    tables.delete(IMAP_MAPPING, in_list("endpoint", (each.scope["endpoint"] for each in syncs)))
+    tables.writer.delete(IMAP_MAPPING, in_list("endpoint", (each.scope["endpoint"] for each in syncs)))
 
 
 def _append(tables: Tables, rows: Relation) -> None:
     if not table_creation.has_optional(tables, IMAP_MAPPING):
         table_creation.add_tables(tables, [IMAP_MAPPING])
-    tables.append(IMAP_MAPPING, Evaluator(tables.session).writable(rows))
+    tables.writer.append(IMAP_MAPPING, Evaluator(tables.session).rows_to_append(rows))
 
 
 class PendingHealth:

@@ -88,8 +88,8 @@ class MappingTable:
             if not self._exists:
                 table_creation.add_tables(self._tables, [IMAP_MAPPING])
                 self._exists = True
-            self._tables.compact_before_append(IMAP_MAPPING)
-            self._tables.append(IMAP_MAPPING, rows_of(IMAP_MAPPING, by_key.values()))
+            self._tables.compactor.compact_before_append(IMAP_MAPPING)
+            self._tables.writer.append(IMAP_MAPPING, rows_of(IMAP_MAPPING, by_key.values()))
 
 
 @rule("at timestamp")

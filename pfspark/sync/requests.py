@@ -79,11 +79,11 @@ def submit(snapshot: Snapshot, health: Health, command: Command, listed_at: date
         discard(snapshot, health)
     else:
         table_creation.add_tables(tables, [SYNC_REQUESTS])
-    tables.append(SYNC_REQUESTS, rows_of(SYNC_REQUESTS, [request._asdict()]))
+    tables.writer.append(SYNC_REQUESTS, rows_of(SYNC_REQUESTS, [request._asdict()]))
     return request
 
 
 def discard(snapshot: Snapshot, health: Health) -> None:
     """Delete the requests to a sync."""
     if table_creation.has_optional(snapshot.tables, SYNC_REQUESTS):
-        snapshot.tables.delete(SYNC_REQUESTS, f"sync = {literal(health.id)}")
+        snapshot.tables.writer.delete(SYNC_REQUESTS, f"sync = {literal(health.id)}")

@@ -30,7 +30,7 @@ from pfspark.sync.target import Entries, Target, Totals
 
 
 def synchronize(store: Store, name: str, target: Target, options: Options, reports: Reports) -> Counts:
-    """See `Lake.sync_imap`. This closes the target."""
+    """Synchronize a target with a store's folders, once or while watching. Close the target, and return the counts."""
     clock_warnings = ClockWarnings()
 
     def run_pass(options: Options, reports: Reports, renew: Renew, holds: Holds, deferred: Deferred) -> SyncPass:

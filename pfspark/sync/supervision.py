@@ -18,7 +18,6 @@ from pfspark.model.constants import MappingKind
 from pfspark.model.schemas import IMAP_MAPPING
 from pfspark.query.syncs import sync_health
 from pfspark.query.syncs.sync_health import Health, Reset
-from pfspark.storage.sidecars import presence
 from pfspark.storage.snapshot import Snapshot
 from pfspark.storage.tables import Tables
 from pfspark.sync import activity, requests
@@ -78,7 +77,7 @@ def keep_watching(
     reports: Reports, renew: Renew,
 ) -> NoReturn:  # fmt: skip
     """Record that a sync is watching, and watch. `make_passes` gets the function by which passes give signs of life."""
-    with presence.announced(store.tables, recorder.health.id) as give_sign:
+    with store.tables.sidecars.announcing_sync(recorder.health.id) as give_sign:
 
         def stay_alive() -> None:
             renew()

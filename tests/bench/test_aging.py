@@ -63,7 +63,7 @@ def test_mail_during_maintenance(two_hosts):
     for file in range(BODY_FILES):
         times = [now - timedelta(days=9, seconds=file) if file % 8 == 0 else now, *[now] * (BODIES_PER_FILE - 1)]
         bodies = ({"hash": os.urandom(32).hex(), "body": os.urandom(BODY_BYTES), "size": BODY_BYTES, "at": at} for at in times)
-        tables.append("content", rows_of("content", bodies))
+        tables.writer.append("content", rows_of("content", bodies))
     usual = median([sum(one_mail(two_hosts).values()) for _ in range(2 * WARM_UP + 1)][WARM_UP:])
     command, during = [sys.executable, "-c", PFSPARK, "maintain", "--lake", tables.where], []
     with subprocess.Popen(command, env=environment(PFSPARK_MEMORY="")) as maintenance:

@@ -49,7 +49,7 @@ def post(tables: Tables, now: datetime, count: int = 20, nth: int = 0) -> None:
         }
         for index in range(nth, nth + count)
     )
-    tables.append("edits", rows_of("edits", rows))
+    tables.writer.append("edits", rows_of("edits", rows))
 
 
 def time_command(lake: Path, *args: str) -> float:

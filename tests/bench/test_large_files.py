@@ -72,7 +72,7 @@ def replicate(root, megabytes, round_trip_s):
             return seconds
 
         def stored():
-            return [lake._context.tables.arrow("content", columns=["size"])["size"].to_pylist() for lake in lakes]
+            return [lake._context.tables.driver.arrow("content", columns=["size"])["size"].to_pylist() for lake in lakes]
 
         (shares[0] / "small").write_text("small")
         copy("small")

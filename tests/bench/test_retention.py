@@ -47,7 +47,7 @@ def timed(step, repeats=1):
 def link_backup(root, target):
     """Make the first backup from hard links, because copying a million files would take most of the run."""
     row = (tables := without_spark(root)).snapshot().row
-    versions = tables.versions(TABLES)
+    versions = tables.log.versions(TABLES)
     target.mkdir()
     subprocess.run(["cp", "-al", *TABLES, target], cwd=root, check=True)
     for name, version in versions.items():
@@ -63,14 +63,14 @@ def time_routine_work(root):
     with timed("idle poll", 20) as repeats:
         for _ in repeats:
             tables.snapshot()
-            tables.versions(("edits", "organizations", "stores", "links"))
+            tables.log.versions(("edits", "organizations", "stores", "links"))
     with timed("writer's start", 5) as repeats:
         for _ in repeats:
             with tables.writing() as writer:
                 writer.open()
     with timed("append", 10) as repeats:
         for _ in repeats:
-            tables.append("content", rows_of("content", []))
+            tables.writer.append("content", rows_of("content", []))
     with timed("log cleanup"):
         cleanup.clean_logs(tables.snapshot(), ())
 

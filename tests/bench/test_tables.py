@@ -172,7 +172,7 @@ def test_overwrites_leave_no_history_after_the_retention(spark, tmp_path, pytest
         for lake in source.lake, target.lake:
             tables, before = lake._context.tables, size_of(lake.where)
             for name in "content", "table_records":
-                tables.set_properties(name, {"delta.deletedFileRetentionDuration": "interval 0 hours"})
+                tables.settings.update(name, {"delta.deletedFileRetentionDuration": "interval 0 hours"})
             lake._context.allow_ahead = True
             lake.maintain(datetime.now(UTC) + timedelta(days=31))
             ratio = size_of(lake.where) / table_size

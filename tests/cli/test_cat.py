@@ -33,7 +33,7 @@ def test_cat_prints_the_visible_version(spark, lake_path, capsysbinary, monkeypa
         bodies = [("binary", BINARY), ("gone", b"old"), ("twice", b"1"), ("twice", b"")]
         edits = [lake.post("PFS1", "/Sales", body, name, at=FIRST) for name, body in bodies]
         [row] = lake.table("edits").where("name = 'gone'").toArrow().to_pylist()
-        lake._context.tables.append("edits", rows_of("edits", [row | {"edit_id": "bare", "name": "bare", "hash": None}]))
+        lake._context.tables.writer.append("edits", rows_of("edits", [row | {"edit_id": "bare", "name": "bare", "hash": None}]))
         with pytest.raises(RefusedError, match="is pending"):
             lake.read("PFS1", "/Sales", "binary")
         lake.round(FIRST)

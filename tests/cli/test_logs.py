@@ -308,7 +308,7 @@ def test_status_check_reports_overdue_work(lake: str, capsys: pytest.CaptureFixt
         opened.store("PFS3", "Redmond", interval=timedelta(seconds=1))
         store = opened._context.directory("stores")["main", "PFS3"]
         invalid = {**store, "interval_s": 0, "at": store["at"] + TICK}
-        opened._context.tables.append("stores", rows_of("stores", [invalid]))  # simulate an external writer
+        opened._context.tables.writer.append("stores", rows_of("stores", [invalid]))  # simulate an external writer
         assert "The store 'PFS3' has invalid interval_s 0" in opened.overdue(timedelta(hours=6))[0]
         opened.store("PFS3", interval=timedelta(hours=1), retired=True)
     assert cli.run(["status", "--check", "--as-of", str(last), "--lake", lake]) == 0

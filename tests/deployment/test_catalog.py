@@ -28,6 +28,7 @@ from pfspark.storage.delta import quoting, table_creation
 from pfspark.storage.rounds import cursors
 from pfspark.storage.rounds.ledger import HISTORY_TABLES, LedgerRow
 from pfspark.storage.rounds.ledger_summary import LedgerSummary
+from pfspark.storage.sidecars.sidecar_files import SCRATCH_PREFIX
 from pfspark.storage.snapshot import Snapshot
 from pfspark.storage.tables import Tables
 from tests.support import mail_generator
@@ -176,10 +177,10 @@ def test_scratch_table_is_dropped_when_it_is_no_longer_referenced(schema: str, s
     storage._supports_checkpoints = False  # as on serverless compute
     with storage:
         kept = storage.materializer.keep(spark.range(3))
-    assert (kept.rows, kept.frame.count(), len(tables.list_tables(scratch.PREFIX))) == (3, 3, 1)
+    assert (kept.rows, kept.frame.count(), len(tables.location.list_tables(SCRATCH_PREFIX))) == (3, 3, 1)
     del kept
     storage.release()
-    assert tables.list_tables(scratch.PREFIX) == []
+    assert tables.location.list_tables(SCRATCH_PREFIX) == []
 
 
 @pytest.mark.integration
@@ -252,19 +253,21 @@ def test_delete_retries_after_concurrent_append(schema: str, spark: SparkSession
     tables = Tables(spark, schema)
     table_creation.create(tables, "content", timedelta(days=30))
     body = {"body": b"x", "size": 1, "at": START - timedelta(days=30)}
-    tables.append("content", rows_of("content", [{"hash": "old", **body}]))
-    original, posted = tables._run_with_retry, []
+    tables.writer.append("content", rows_of("content", [{"hash": "old", **body}]))
+    original, posted = tables.commits.retrying, []
 
     def with_conflicts(name: str, statement: Callable[[], Any]) -> Any:
         def conflicting() -> Any:
             if len(posted) < 2:
                 posted.append(f"new {len(posted)}")
-                tables.append("content", rows_of("content", [{"hash": posted[-1], **body}]))
+                tables.writer.append("content", rows_of("content", [{"hash": posted[-1], **body}]))
                 raise PySparkException("[DELTA_CONCURRENT_APPEND] Files were added by a concurrent update.")
             return statement()
 
         return original(name, conflicting)
 
-    tables._run_with_retry = with_conflicts  # type: ignore[method-assign]
-    assert tables.delete_matching("content", spark.createDataFrame([("old",)], "hash string"), f"content.at < '{START}'") == 1
-    assert sorted(row["hash"] for row in tables.read_raw("content").collect()) == posted == ["new 0", "new 1"]
+    tables.commits.retrying = with_conflicts  # type: ignore[method-assign]
+    assert (
+        tables.writer.delete_matching("content", spark.createDataFrame([("old",)], "hash string"), f"content.at < '{START}'") == 1
+    )
+    assert sorted(row["hash"] for row in tables.reader.read_raw("content").collect()) == posted == ["new 0", "new 1"]

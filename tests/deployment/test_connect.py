@@ -183,7 +183,7 @@ def use_directory_lake(directory: Path) -> dict[str, Any]:
     spark, (_, second, third), seen = open_session(), cluster.BACKFILL_ROUNDS, {}
     (directory / "in.mbox").write_bytes(b"From a@example.com Mon Jan  5 08:00:00 2026\nSubject: one\n\nhello\n\n")
     with Lake.open(directory / "lake", spark) as lake:
-        stores = lake._context.tables.read_raw("stores")  # `Lake.table` would read such a small local table with delta-rs
+        stores = lake._context.tables.reader.read_raw("stores")  # `Lake.table` would read such a small local table with delta-rs
         seen["module"], seen["stores"] = type(stores).__module__, sorted(row["store"] for row in stores.collect())
         seen["gaps"] = [(line["store"], line["cn_min"], line["cn_max"], line["heard"]) for line in lake.lines("gaps")]
         seen["why"] = [(line["store"], line["item"], line["cause"]) for line in lake.why_lines()]

@@ -74,7 +74,7 @@ def test_round_with_lost_executor_is_not_committed(
     """With one point, only the round that fails leaves its results on the executors. test_submit.py completes such a round."""
     path = copy_one_round_lake("disturbed")
     with Lake.open(path, spark) as lake:
-        lake._context.tables.append("edits", rows_of("edits", posts()))
+        lake._context.tables.writer.append("edits", rows_of("edits", posts()))
     undisturbed = shutil.copytree(path, path.with_name("undisturbed"))
     executors, is_exhaustive = ExecutorLoss(monkeypatch), points == "all points"
     with Lake.open(undisturbed, spark) as reference, cache_limit(is_lowered=is_exhaustive):
@@ -93,7 +93,7 @@ def test_round_with_lost_executor_is_not_committed(
         assert (number, kind) == (last + nth, "opened"), "the failed round must not be committed"
         assert history_rows(lake) == before
         assert {
-            name: lake._context.tables.read_raw(name).where(f"round > {last}").count() for name in HISTORY_TABLES
+            name: lake._context.tables.reader.read_raw(name).where(f"round > {last}").count() for name in HISTORY_TABLES
         } == dict.fromkeys(HISTORY_TABLES, 0)
     with lake, cache_limit(is_lowered=is_exhaustive):
         executors.during(lambda: lake.round(AT))

@@ -132,7 +132,7 @@ def test_change_that_keeps_the_stamp_is_not_stored_under_the_old_hash(lake, tree
     monkeypatch.setattr(disk, "read_file", lambda *args: read_file(*args) | (earlier.pop() if earlier else {}))
     assert sync(lake, tree) == {"unkept": 1}
     assert sync(lake, tree) == {"pulled": 1}
-    assert lake._context.tables.arrow("content").select(["hash", "body"]).to_pylist() == [
+    assert lake._context.tables.driver.arrow("content").select(["hash", "body"]).to_pylist() == [
         {"hash": sha256(b"new").hexdigest(), "body": b"new"}
     ]
 
@@ -174,7 +174,7 @@ def test_hidden_too_deep_and_vanished_directories_delete_nothing_and_come_to_res
     versions = []
     for _ in range(3):
         assert sync(lake, tree, delete=True, max_delete=0).keys() == {"unkept"}
-        versions.append(lake._context.tables.version("imap_mapping"))
+        versions.append(lake._context.tables.log.version("imap_mapping"))
     assert versions[1] == versions[2]
     assert sync(lake, tree, delete=True)["deleted"] == 1 and (tree / "new/linked").is_symlink()
 
@@ -251,13 +251,13 @@ def test_idle_pass_needs_no_spark_and_reads_no_file(lake, tree, monkeypatch, cap
     read, read_file, tables = [], disk.read_file, lake._context.tables
     monkeypatch.setattr(disk, "read_file", lambda *args: read.append(args) or read_file(*args))
     for step in (lake.round, lambda: None):
-        version, reported = tables.version("imap_mapping"), []
+        version, reported = tables.log.version("imap_mapping"), []
         with Lake.open(f"file:{lake.where}", no_spark) as cold:
             assert sync(cold, tree, exclude="*.tmp", left_out=lambda *each, to=reported: to.append(each)) == {
                 "known": 3,
                 "unkept": 1,
             }
-        assert (tables.version("imap_mapping"), len(reported)) == (version, 1)
+        assert (tables.log.version("imap_mapping"), len(reported)) == (version, 1)
         step()
         sync(lake, tree, exclude="*.tmp")
     assert read == []

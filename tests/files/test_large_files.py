@@ -57,7 +57,7 @@ def flush(sites, *hosts):
 
 def damage(lake, body):
     """Overwrite a part of these bytes in the data files of `content`."""
-    paths = [path for path in delta_rs.paths(lake._context.tables.local_dir / "content") if body[10:40] in path.read_bytes()]
+    paths = [path for path in delta_rs.paths(lake._context.tables.location.path / "content") if body[10:40] in path.read_bytes()]
     assert paths
     for path in paths:
         path.write_bytes(path.read_bytes().replace(body[10:40], b"0" * 30))
@@ -128,14 +128,14 @@ def test_mail_queries_and_exports_skip_large_files(template, tmp_path):
 
 def test_concurrent_edits_transfer_only_their_blocks_and_both_survive(sites, shares):
     versions = {"redmond": FILES["film"] + b" and a line\n", "paris": noise("abxdab") + b"end"}
-    counts = {host: sites[host]._context.tables.count("content") for host in versions}
+    counts = {host: sites[host]._context.tables.reader.count("content") for host in versions}
     for host, body in versions.items():
         write(getattr(shares, host), {"film": body})
         assert run_pass(sites, host) == {"pulled": 1, "known": 2}
     flush(sites, "redmond", "paris", "redmond")
     for host in versions:
         run_pass(sites, host)
-        assert sites[host]._context.tables.count("content") - counts[host] == 4  # a list and a block for each edit
+        assert sites[host]._context.tables.reader.count("content") - counts[host] == 4  # a list and a block for each edit
     assert read(shares.redmond) == read(shares.paris)
     assert sorted(body for name, body in read(shares.paris).items() if "film" in name) == sorted(versions.values())
 
@@ -208,7 +208,7 @@ def test_damaged_list_stops_the_deletion_and_missing_blocks_are_repaired(sites):
     paris = sites["paris"]
     tables, where = paris._context.tables, f"hash = '{digest(FILES['trailer'])}'"
     paris._context.tables.spark.sql(f"UPDATE {tables.name('content')} SET blocks.hashes = array('0') WHERE {where}")
-    tables.delete("content", f"hash = '{digest(noise('d'))}'")
+    tables.writer.delete("content", f"hash = '{digest(noise('d'))}'")
     paris.maintain()
     assert letters(paris) == "abce"
     with pytest.raises(LakeError, match="is missing"):
@@ -241,7 +241,7 @@ def test_file_that_is_too_large_or_does_not_fit_is_listed_and_its_earlier_versio
         patch.setattr(disk_space, "LAKE_RESERVE", 2**60)
         flush(sites, "tokyo")
     assert [row["name"] for row in sites["tokyo"].items("PFS3", "/Shared").collect()] == ["note"]
-    assert "no_space" in sites["tokyo"]._context.tables.arrow("receipts")["reason"].to_pylist()
+    assert "no_space" in sites["tokyo"]._context.tables.driver.arrow("receipts")["reason"].to_pylist()
 
 
 @pytest.mark.exhaustive

@@ -13,7 +13,7 @@ from pfspark.maintenance import purging
 from pfspark.maintenance.rounds import fence_writers
 from pfspark.model.schemas import PENDING_PURGES
 from pfspark.replication.hosts import pull
-from pfspark.storage.rounds import round_commit
+from pfspark.storage.sidecars import writer_lock
 from tests.support.blocks import noise, small_blocks, stored_blocks
 from tests.support.documents import write_files
 from tests.support.hosts import TWO, Sites, declaration
@@ -56,7 +56,7 @@ def template(spark, tmp_path_factory):
 @pytest.fixture
 def paris(request, template, spark, tmp_path, monkeypatch):
     """A copy of Paris: in a catalog if that is requested, or else on a file system whose locks have no effect."""
-    monkeypatch.setattr(round_commit, "try_lock", lambda *_: True)
+    monkeypatch.setattr(writer_lock, "try_lock", lambda *_: True)
     with template.sites.copy(tmp_path) as sites:
         path, in_catalog = sites.path("paris"), getattr(request, "param", None) == "catalog"
     location = registered(spark, path, "spark_catalog.purged") if in_catalog else nullcontext(path)
@@ -68,18 +68,18 @@ def purge(lake, before=None):
     """Run this step of `maintain` as another process would, without a grace period. `before` maps commits to actions."""
     actions = dict(before or {})
 
-    def intercept(tables, method):
-        commit = getattr(tables, method)
+    def intercept(writer, method):
+        commit = getattr(writer, method)
 
         def call(name, *args, **options):
             actions.pop((method, name), lambda: None)()
             return commit(name, *args, **options)
 
-        setattr(tables, method, call)
+        setattr(writer, method, call)
 
     with Lake.open(lake.where, lake._context.tables.spark) as other:
         for method in ("append", "delete_matching"):
-            intercept(other._context.tables, method)
+            intercept(other._context.tables.writer, method)
         now = datetime.now(UTC)
         attempt = purging.Purge(now, now, print)
         attempt.record(other._context.runner.head())

@@ -24,7 +24,7 @@ def create(root, host, declared, **arguments):
 
 
 def edits_of(lake):
-    return lake._context.tables.arrow("edits").to_pylist()
+    return lake._context.tables.driver.arrow("edits").to_pylist()
 
 
 def test_only_the_host_of_the_first_store_creates_folders(tmp_path):

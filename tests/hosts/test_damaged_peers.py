@@ -21,6 +21,7 @@ from pfspark.replication.hosts.exchange import Exchange
 from pfspark.replication.hosts.verification import CNSET_TABLES, require_intact, table_damage
 from pfspark.spark.execution.evaluator import Evaluator
 from pfspark.spark.session import open_session
+from pfspark.storage.backends.peer import followed_lake
 from pfspark.storage.delta import delta_rs
 from pfspark.storage.delta.delta_log import commit_name, latest_version
 from pfspark.storage.remote import tables as remote_tables
@@ -85,7 +86,7 @@ def pull(lake, now, exchange=None):
 
 
 def test_damaged_ledger_message_or_change_is_refused_until_the_file_is_back(two_hosts, caplog, monkeypatch):
-    monkeypatch.setattr(remote_tables, "REREAD_INTERVAL_S", 0)
+    monkeypatch.setattr(followed_lake, "REREAD_INTERVAL_S", 0)
     two_hosts.post("PFS1", "/Sales", "c")
     two_hosts.step("redmond")
     paris, now, rng = two_hosts["paris"], two_hosts.now, random.Random(0)

@@ -112,7 +112,7 @@ def test_warnings_cover_modifications_and_subfolders_but_not_seen_items(
         for days, is_kept in ((13, True), (15, False)):
             needed = purging.needed_bodies(head, sites.now + timedelta(days=days))
             hashes = {each for query in needed for each in head.state.evaluator.collect(query)["hash"].to_pylist()}
-            bodies = {row["body"] for row in paris._context.tables.arrow("content").to_pylist() if row["hash"] in hashes}
+            bodies = {row["body"] for row in paris._context.tables.driver.arrow("content").to_pylist() if row["hash"] in hashes}
             refused = {b"pending", b"second memo", b"deep"}
             assert bodies & refused == (refused if is_kept else set())
 
@@ -150,7 +150,9 @@ def test_posts_in_a_new_subfolder_are_recovered_after_maintenance(
         run(*command, "--now", f"{DAY}02:00:00Z")
         lake.run(f"{DAY}02:00:00Z")
         assert {row["name"] for row in lake.items("PFS2", "/New recovered").collect()} == {"ingested", "pending"}
-        lake._context.tables.delete("content", "body = cast('pending' as binary)")  # as `maintain` does after the retention
+        lake._context.tables.writer.delete(
+            "content", "body = cast('pending' as binary)"
+        )  # as `maintain` does after the retention
         run(*command, "--name", "Late", "--now", f"{DAY}02:15:00Z", stderr="Warning: The copy lacks 1 refused edit")
         lake.run(f"{DAY}02:15:00Z")
         assert [row["name"] for row in lake.items("PFS2", "/Late").collect()] == ["ingested"]

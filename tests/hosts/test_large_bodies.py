@@ -49,7 +49,7 @@ def content_table(spark, lake_dir):
 
 
 def row_group_sizes(tables):
-    files = map(pq.read_metadata, delta_rs.paths(tables.local_dir / "content"))
+    files = map(pq.read_metadata, delta_rs.paths(tables.location.path / "content"))
     return [file.row_group(index).num_rows for file in files for index in range(file.num_row_groups)]
 
 
@@ -69,10 +69,10 @@ def test_large_bodies_never_share_a_row_group(spark, tmp_path, monkeypatch):
 
     older = content_table(spark, tmp_path / "older")
     for row in intact:
-        older.append("content", rows_of("content", [row]))
+        older.writer.append("content", rows_of("content", [row]))
     monkeypatch.setattr(delta_rs, "LARGE_FILE_SIZE", 8 * MB)  # otherwise these files would not be merged
-    older.optimize_and_vacuum("content")
-    assert (row_group_sizes(older), delta_rs.file_count(older.local_dir / "content")) == ([1] * 4, 1)
+    older.compactor.optimize_and_vacuum("content")
+    assert (row_group_sizes(older), delta_rs.file_count(older.location.path / "content")) == ([1] * 4, 1)
 
 
 @pytest.mark.integration
@@ -81,9 +81,9 @@ def test_tasks_are_limited_only_if_the_bodies_would_not_fit(spark, tmp_path):
         pytest.skip("the session has only one thread")
     tables = content_table(spark, tmp_path)
     small, large = random_bodies(2, 100)
-    tables.append("content", rows_of("content", [small]))
-    tables.append("content", rows_of("content", [large | {"size": 1 << 30}]))
-    plans = [tables.read_raw("content", version)._jdf.queryExecution().logical().toString() for version in (1, 2)]
+    tables.writer.append("content", rows_of("content", [small]))
+    tables.writer.append("content", rows_of("content", [large | {"size": 1 << 30}]))
+    plans = [tables.reader.read_raw("content", version)._jdf.queryExecution().logical().toString() for version in (1, 2)]
     assert ["Repartition 1, false" in plan for plan in plans] == [False, True]
 
     def settings():
@@ -115,7 +115,7 @@ def hashes_at_paris(sites):
     paris = sites["paris"]
     return {
         "items": sorted(row["hash"] for row in paris.items("PFS2", "/Sales").select("hash").collect()),
-        "stored": sorted(paris._context.tables.arrow("content", columns=["hash"])["hash"].to_pylist()),
+        "stored": sorted(paris._context.tables.driver.arrow("content", columns=["hash"])["hash"].to_pylist()),
     }
 
 
@@ -156,7 +156,7 @@ def soak(root):
             "heap": heap,
             "posted": sorted(posted),
             "items": sorted(row["hash"] for row in paris.items("PFS2", "/Sales").select("hash").collect()),
-            "stored": sorted(paris._context.tables.arrow("content", columns=["hash"])["hash"].to_pylist()),
+            "stored": sorted(paris._context.tables.driver.arrow("content", columns=["hash"])["hash"].to_pylist()),
             "violations": sorted(failed_checks(paris)),  # the audit checks every body against its hash
         }
     print(json.dumps(result))

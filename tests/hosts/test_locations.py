@@ -14,7 +14,7 @@ from pfspark import Lake
 from pfspark.replication.hosts.polling import TIMEOUT_VARIABLE
 from pfspark.spark.runtime.installation import jar_files
 from pfspark.spark.session import open_session
-from pfspark.storage.delta import table_io
+from pfspark.storage.backends.spark import compactor as spark_compactor
 from tests.support import s3
 from tests.support.hosts import TWO, Sites, declaration, named
 from tests.support.job_history import completed_stages
@@ -88,7 +88,7 @@ def test_pull_needs_only_read_access(spark, tmp_path, caplog, monkeypatch, reade
 @pytest.mark.data_loss
 def test_host_in_a_catalog_pulls_and_is_pulled(two_hosts_template, spark, tmp_path, caplog, monkeypatch):
     """It compacts its ledger before the round, which the peer must not take for a rollback. The peer reads it as a share."""
-    monkeypatch.setattr(table_io, "REMOTE_COMPACTION_ROUNDS", 1)
+    monkeypatch.setattr(spark_compactor, "REMOTE_COMPACTION_ROUNDS", 1)
     with two_hosts_template.copy(tmp_path) as sites:
         sites.post("PFS1", "/Sales", "from redmond")
         sites.post("PFS2", "/Sales", "from paris")

@@ -53,7 +53,7 @@ def last_round(lake):
 
 
 def has_body(lake, body):
-    return hashlib.sha256(body).hexdigest() in lake._context.tables.arrow("content")["hash"].to_pylist()
+    return hashlib.sha256(body).hexdigest() in lake._context.tables.driver.arrow("content")["hash"].to_pylist()
 
 
 def file_with_noise(sites, host):

@@ -128,9 +128,9 @@ def test_unreachable_peer_is_a_warning_and_no_timeout_expires_meanwhile(two_host
         (1, True)
     ]
 
-    versions = sites["paris"]._context.tables.versions(["content", "rounds"])
+    versions = sites["paris"]._context.tables.log.versions(["content", "rounds"])
     assert sites["paris"].round(sites.now + timedelta(minutes=5), dry_run=True).counts["changes"] == 1
-    assert sites["paris"]._context.tables.versions(["content", "rounds"]) == versions
+    assert sites["paris"]._context.tables.log.versions(["content", "rounds"]) == versions
     sites.step("paris")
     assert sites.bodies("PFS2", "/Sales") == named("old", "c")
     # A new process finds nothing due in its own ledger, and must still pull.
@@ -171,7 +171,7 @@ def irregular(two_hosts_template, tmp_path_factory):
         sites["redmond"].store("PFS9", "redmond", host="redmond")
         sites.step("redmond")  # this round pins the version without the row
         foreign = {"org": "main", "edit_id": "x", "store": "PFS1", "at": sites.now, "action": "post", "folder": "PFS1:1"}
-        sites["paris"]._context.tables.append("edits", rows_of("edits", [foreign]))
+        sites["paris"]._context.tables.writer.append("edits", rows_of("edits", [foreign]))
         sites.step("paris")
         yield sites
 

@@ -108,7 +108,7 @@ def content(lakes):
     """Return each store's items with their winners, losers and bodies, and its tree with the replica lists."""
     items, trees = [], []
     for lake in lakes:
-        bodies = {row["hash"]: row["body"] for row in lake._context.tables.arrow("content").to_pylist()}
+        bodies = {row["hash"]: row["body"] for row in lake._context.tables.driver.arrow("content").to_pylist()}
         rows = lake.items().select("store", "path", "item", "name", "version", "losers", "deleted", "hash").collect()
         items += [repr((*row, row["hash"] and bodies[row["hash"]])) for row in rows]
         trees += [

@@ -83,7 +83,7 @@ def copies(sites, text):
     """Return the number of items with this name at Paris, and of rows with their body."""
     tables = sites["paris"]._context.tables
     items = tables.snapshot().arrow("changes", pc.field("name") == text)
-    return items.num_rows, tables.arrow("content", keep=pc.field("hash") == sha256(text.encode()).hexdigest()).num_rows
+    return items.num_rows, tables.driver.arrow("content", keep=pc.field("hash") == sha256(text.encode()).hexdigest()).num_rows
 
 
 def rows_read_for_one_mail(sites, text):

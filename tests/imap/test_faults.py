@@ -243,11 +243,11 @@ def test_idle_pass_needs_no_spark_and_a_new_mail_only_its_mailbox(lake, server, 
     lake.round()
     assert sync(lake, proxy) == {"pulled": 2, "pushed": 1, "unkept": 1}
     for step in (lake.round, lambda: None):
-        version, notices = lake._context.tables.version("imap_mapping"), Notices()
+        version, notices = lake._context.tables.log.version("imap_mapping"), Notices()
         with Lake.open(f"file:{lake.where}", no_spark) as cold:
             assert sync(cold, proxy, left_out=notices) == {"known": 3, "unkept": 1}
         notices.take("'logo.png': it is not mail")
-        assert lake._context.tables.version("imap_mapping") == version
+        assert lake._context.tables.log.version("imap_mapping") == version
         step()
         sync(lake, proxy)
 
@@ -267,12 +267,14 @@ def test_mapping_of_the_first_release_causes_no_duplicate_and_no_deletion(lake, 
     lake.round()
     tables = lake._context.tables
     sizes = {each.uid: len(each.body) + each.body.count(b"\n") for each in server.contents()["A"]}
-    rows = [row | {"at": datetime.now(UTC)} for row in tables.arrow("imap_mapping").to_pylist()]
+    rows = [row | {"at": datetime.now(UTC)} for row in tables.driver.arrow("imap_mapping").to_pylist()]
     for row in rows:
         row["deleted"] = row["kind"] == MappingKind.SUMMARY
         if row["kind"] == MappingKind.MESSAGE:
             row |= {"stamp": f"{sizes[row['uid']]}@{int(ARRIVED.timestamp())}", "is_held": row["uid"] == 2}
-    tables.append("imap_mapping", rows_of("imap_mapping", {(row["kind"], row["id"], row["uid"]): row for row in rows}.values()))
+    tables.writer.append(
+        "imap_mapping", rows_of("imap_mapping", {(row["kind"], row["id"], row["uid"]): row for row in rows}.values())
+    )
     server.expunge("A", "vanished")
     assert sync(lake, server, delete=True) == {"known": 2, "pushed": 1}
     server.expunge("A", "deleted later")
@@ -295,7 +297,7 @@ def test_watch_waits_for_the_server_and_adds_no_version_while_idle(lake, server,
         if not server.contents().get("New"):
             server.append("New", mail("delivered"))
         elif counts["/Shared/New"]["known"]:
-            versions.append(tables.versions(["rounds", "edits", "imap_mapping"]))
+            versions.append(tables.log.versions(["rounds", "edits", "imap_mapping"]))
             if len(versions) > 3 and versions[-4] == versions[-1]:
                 raise Killed
             assert len(versions) < 12

@@ -52,7 +52,7 @@ def test_three_servers_agree_after_an_outage_a_deletion_and_lost_lakes(spark, tm
         assert_agreement({"Archive": archive, "Sales/Büro": sorted(THREE)})
 
         def versions():
-            return [sites[host]._context.tables.versions(["edits", "content", "imap_mapping"]) for host in THREE]
+            return [sites[host]._context.tables.log.versions(["edits", "content", "imap_mapping"]) for host in THREE]
 
         before = versions(), [server.contents() for server in servers.values()]
         assert sync_at(delete=True) == [{"known": 266}] * 3

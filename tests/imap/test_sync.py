@@ -36,7 +36,7 @@ def test_names_bodies_times_and_flags_reach_another_kind_of_server(lake, server,
     server.append("Old/Trash", mail("excluded"))
     before = server.contents()
     command = ["sync", server.url, "--store", "A", "--folder", "/Shared", "--lake", lake.where, "--exclude", "Tr*", "--json"]
-    assert cli.run([*command, "--dry-run"]) == 0 and not (lake._context.tables.local_dir / "imap_mapping").exists()
+    assert cli.run([*command, "--dry-run"]) == 0 and not (lake._context.tables.location.path / "imap_mapping").exists()
     planned = capsys.readouterr().out
     assert cli.run(command) == 0 and capsys.readouterr().out == planned and server.contents() == before
     zero = {"pushed": 0, "known": 0, "deleted": 0, "expunged": 0, "unkept": 0}
@@ -59,7 +59,7 @@ def test_names_bodies_times_and_flags_reach_another_kind_of_server(lake, server,
         target.reset_uid_validity("Bodies")
         assert sync(lake, target, "A", "pull") == {"known": 12}
     secret = imap_server.PASSWORD
-    assert secret not in str(lake._context.tables.arrow("imap_mapping").to_pylist())
+    assert secret not in str(lake._context.tables.driver.arrow("imap_mapping").to_pylist())
 
 
 @pytest.mark.exhaustive

@@ -170,7 +170,7 @@ def post_externally(lake: Lake, store: str, folder: str, edit_id: str) -> None:
     now = datetime(2026, 1, 5, tzinfo=UTC)
     row = {"org": "main", "edit_id": edit_id, "store": store, "at": now, "place": 1, "action": "post", "folder": folder,
            "name": "one", "size": 0, "written": now}  # fmt: skip
-    lake._context.tables.append("edits", rows_of("edits", [row]))
+    lake._context.tables.writer.append("edits", rows_of("edits", [row]))
 
 
 @pytest.fixture(params=["driver", "executors"])
@@ -242,7 +242,7 @@ def test_duplicate_message_writes_its_body_again(copy_new_lake: LakeCopier, spar
             counts = lake.import_mail(box, "PFS1", "/Sales", at=f"{DAY}00:15:00Z")
             assert counts == {"posted": posted, "known": times - posted, "unkept": 0}
             assert lake.table("content").where(f"hash = '{sha256}'").count() == 1
-            lake._context.tables.delete("content", f"hash = '{sha256}'")
+            lake._context.tables.writer.delete("content", f"hash = '{sha256}'")
 
 
 @pytest.mark.exhaustive
@@ -440,7 +440,7 @@ def test_far_future_edit_stays_pending_without_blocking(spark: SparkSession, tmp
         lake.post("PFS1", "/Sales", b"later", at="8999-12-30")
         late = datetime(9999, 12, 31, 23, 59, tzinfo=UTC)
         row = {"org": "main", "edit_id": "last", "store": "PFS1", "at": late, "place": 1, "action": "post", "folder": "@nothing"}
-        lake._context.tables.append("edits", rows_of("edits", [{**row, "size": 0, "written": late}]))
+        lake._context.tables.writer.append("edits", rows_of("edits", [{**row, "size": 0, "written": late}]))
         lake.run(until_quiet=True)
         assert lake.status()["edits"] == 1
         refused = lake.table("receipts").where("outcome = 'refused'").collect()
@@ -511,7 +511,9 @@ def test_consecutive_edits_load_hierarchy_once(
         lake.post("PFS1", "/Newer/Child", b"there", name="there")
         lake.modify("PFS1", "/Newer/Child", "there", b"better")
         [creation] = [row for row in lake.table("edits").toArrow().to_pylist() if ("name", "Sales") in (row["properties"] or ())]
-        lake._context.tables.append("edits", rows_of("edits", [{**creation, "properties": [("name", "Again"), ("parent", "")]}]))
+        lake._context.tables.writer.append(
+            "edits", rows_of("edits", [{**creation, "properties": [("name", "Again"), ("parent", "")]}])
+        )
         with pytest.raises(RefusedError, match="Folder 'Newer' already exists"):
             lake.folder_create("PFS1", "/Newer", ["PFS1"])
         with pytest.raises(UsageError, match="Unknown folder '/Again'"):

@@ -243,7 +243,7 @@ def test_deletions_since_a_point_are_undone_and_the_rest_is_listed(org):
     for folder, name in (("/F", "late"), ("/F", "purged"), ("/F/Sub", "below")):
         org.delete("PFS1", folder, name, at=at("00:10"))
     yield "00:15"
-    org.lake._context.tables.delete("content", f"hash = '{hashlib.sha256(f'purged in {org.name}'.encode()).hexdigest()}'")
+    org.lake._context.tables.writer.delete("content", f"hash = '{hashlib.sha256(f'purged in {org.name}'.encode()).hexdigest()}'")
     with pytest.raises(RefusedError, match=r"Cannot undelete item 'purged' at PFS2: its body has expired.*Nothing was submitted"):
         org.undelete("PFS2", "/F", "purged")
     assert org.undelete("PFS2", "/F", since="2000-01-01", dry_run=True) == {"undeleted": 2, "unkept": 1}

@@ -797,7 +797,7 @@ def test_concurrent_directory_update_is_not_overwritten(lake: Lake, monkeypatch:
     before = other.declared()
     with pytest.raises(RefusedError, match=r"The organization 'main' was changed by another writer\. Review it"):
         lake.carry_out(plan)
-    append = lake._context.tables.append
+    append = lake._context.tables.writer.append
 
     def append_after_other(*rows: Any, **kwargs: Any) -> None:
         other.store("PFS1", schedule="never")
@@ -807,7 +807,7 @@ def test_concurrent_directory_update_is_not_overwritten(lake: Lake, monkeypatch:
         monkeypatch.context() as meanwhile,
         pytest.raises(RefusedError, match="The store 'PFS1' was changed by another writer"),
     ):
-        meanwhile.setattr(lake._context.tables, "append", append_after_other)
+        meanwhile.setattr(lake._context.tables.writer, "append", append_after_other)
         lake.store("PFS1", preferred=True)
     assert lake.declared()["stores"]["PFS1"] == {**before["stores"]["PFS1"], "schedule": "Never"}
     lake.store("PFS1", preferred=True)

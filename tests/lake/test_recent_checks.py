@@ -58,7 +58,7 @@ def test_writes_preconditions_and_later_calls_see_other_writers(lakes):
         def precondition():
             seen.append((pending(lake), lake._context.all_stores()[-1]))
 
-        lake._context.tables.append("content", rows_of("content", [{"hash": "0"}]), precondition=precondition)
+        lake._context.tables.writer.append("content", rows_of("content", [{"hash": "0"}]), precondition=precondition)
         post(other, "b")
         assert (seen, pending(lake)) == ([({"a"}, ("main", "PFS3"))], {"a", "b"})
         post(other, "c")

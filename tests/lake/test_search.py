@@ -207,8 +207,8 @@ def test_limits_past_rounds_and_corrupt_bodies(
         assert sorted(row["unparsed"] for row in lake.mail("PFS1", "/Sales/West").collect()) == ["too_deep", "too_large"]
         assert [row["text"] for row in lake.mail("PFS1", "/Sales/West", before).collect()] == ["Ten units"]
         digest = hashlib.sha256(OFFER).hexdigest()
-        lake._context.tables.delete("content", f"hash = '{digest}'")
-        lake._context.tables.append("content", rows_of("content", [{"hash": digest, "body": b"damaged"}]))
+        lake._context.tables.writer.delete("content", f"hash = '{digest}'")
+        lake._context.tables.writer.append("content", rows_of("content", [{"hash": digest, "body": b"damaged"}]))
     args = ("search", "units", "--store", "PFS1", "--lake", where)
     assert "Re: Offer" in run(*args, "--as-of", str(before), stderr="Skipped 1")
     run(*args, code=1, stderr="pfspark: Cannot read /Sales at PFS1. The body of PFS1:2 does not match its hash.")

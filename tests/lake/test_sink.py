@@ -22,7 +22,7 @@ def lake(idle_lake_path, spark):
 
 
 def streamed(lake):
-    edits = lake._context.tables.arrow("edits", columns=["name", "batch_id"]).to_pylist()
+    edits = lake._context.tables.driver.arrow("edits", columns=["name", "batch_id"]).to_pylist()
     return sorted((row["batch_id"], row["name"]) for row in edits if row["batch_id"])
 
 
@@ -60,7 +60,7 @@ def test_restart_after_a_failure_before_the_checkpoint_adds_nothing(lake, spark,
     run_stream(spark, tmp_path, calling(sales, copy))
     expected = sorted([("stream:orders:0", "a"), ("stream:orders:0", "b"), ("stream:orders:1", "c")] * 2)
     assert streamed(lake) == expected
-    edits = [each for each in lake._context.tables.arrow("edits").to_pylist() if each["batch_id"]]
+    edits = [each for each in lake._context.tables.driver.arrow("edits").to_pylist() if each["batch_id"]]
     assert len({(each["folder"], each["name"]) for each in edits}) == len({each["edit_id"] for each in edits}) == 6
 
     with pytest.raises(StreamingQueryException, match="Micro-batch 0 of app_id 'orders' was submitted before, but it now has 3"):
@@ -98,7 +98,7 @@ def test_sinks_continue_an_older_stream_and_follow_a_renamed_folder(lake, spark,
     digest = bulk.stage(context, batch, "PFS1", "/Sales", org=None, at=None).digest
     record = {"org": lake.organizations[0], "app_id": "orders", "number": 0, "batch_id": "stream:orders:0", "digest": digest}
     add_tables(context.tables, ["micro_batches"])
-    context.tables.append("micro_batches", rows_of("micro_batches", [record]))
+    context.tables.writer.append("micro_batches", rows_of("micro_batches", [record]))
     lake.folder_create("PFS1", "/New", ["PFS1"])
     targets = [("PFS2", "/Sales"), ("PFS1", "/Sales"), ("PFS1", "/New")]
     for store, folder in targets[::2]:

@@ -34,7 +34,7 @@ def rows(spark):
 
 
 def stored(lake, table, *names):
-    return lake._context.tables.arrow(table, columns=names).to_pylist()
+    return lake._context.tables.driver.arrow(table, columns=names).to_pylist()
 
 
 def visible(lake, store="PFS2"):
@@ -93,7 +93,7 @@ def test_nondeterministic_input_is_evaluated_once(lake, spark):
 def test_every_problem_is_reported_and_nothing_is_submitted(lake, rows, monkeypatch):
     monkeypatch.setattr(columns, "MAX_BODY_BYTES", 10)
     lake.folder_create("PFS1", "/Remote", ["PFS2"])
-    before = lake._context.tables.versions(["edits", "content"])
+    before = lake._context.tables.log.versions(["edits", "content"])
     bad = rows(
         {"body": "valid"},
         *({"name": f"empty {n}"} for n in range(5)),
@@ -123,7 +123,7 @@ def test_every_problem_is_reported_and_nothing_is_submitted(lake, rows, monkeypa
         "1 row has an `at` more than a day ahead", "1 row has an `edit_id` in a form that is reserved",
     ]  # fmt: skip
     assert [line[: len(start)] for line, start in zip(lines[1:], starts, strict=True)] == starts
-    assert lake._context.tables.versions(["edits", "content"]) == before
+    assert lake._context.tables.log.versions(["edits", "content"]) == before
 
 
 @pytest.mark.parametrize(

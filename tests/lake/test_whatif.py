@@ -79,9 +79,9 @@ def test_simulation_matches_real_run(
         ]
     }
     with Lake.open(gap_lake_path, spark) as lake:
-        before = {name: lake._context.tables.version(name) for name in (*HISTORY_TABLES, LEDGER, "edits")}
+        before = {name: lake._context.tables.log.version(name) for name in (*HISTORY_TABLES, LEDGER, "edits")}
         as_is, with_steps = lake.whatif_lines(steps, until=span)
-        assert {name: lake._context.tables.version(name) for name in before} == before
+        assert {name: lake._context.tables.log.version(name) for name in before} == before
         [history] = histories
         assert as_is["at"] == format_time(now)
         assert as_is["world"] == "as_is" and as_is["difference"] is None and as_is["until"] == format_time(now + span)

@@ -80,7 +80,7 @@ def test_content_differences_change_the_identity():
 def test_stored_bytes_are_those_of_the_first_import(lake, tmp_path):
     assert posted(lake, tmp_path / "in", {"1.eml": b"X-TUID: a\r\n" + CRLF}) == 1
     assert posted(lake, tmp_path / "in", {"1.eml": b"X-TUID: b\n" + MAIL}) == 0
-    assert lake._context.tables.arrow("content")["body"].to_pylist() == [b"X-TUID: a\r\n" + CRLF]
+    assert lake._context.tables.driver.arrow("content")["body"].to_pylist() == [b"X-TUID: a\r\n" + CRLF]
 
 
 @pytest.mark.integration

@@ -109,8 +109,8 @@ def test_import_with_spark_gives_the_same_edits_as_the_local_import(spark, lake,
             copy.import_mail(tmp_path / "tree/sub", "A", "/F/sub", at="2026-01-07", left_out=lambda *each: reported.append(each)),
             copy.import_mail(paths, "A", "/F", at="2026-01-08", include_deleted=True),
         ]
-        edits = copy._context.tables.arrow("edits").sort_by("place").drop_columns(["place", "written"]).to_pylist()
-        bodies = copy._context.tables.arrow("content").drop_columns("at").sort_by("hash").to_pylist()
+        edits = copy._context.tables.driver.arrow("edits").sort_by("place").drop_columns(["place", "written"]).to_pylist()
+        bodies = copy._context.tables.driver.arrow("content").drop_columns("at").sort_by("hash").to_pylist()
         return results, reported, edits, bodies
 
     local = outcome(tmp_path / "local")

@@ -122,9 +122,9 @@ def test_rows_with_invalid_round_number_are_detected(
         if compacted:
             lake.maintain(f"{DAY}00:00:00Z")
         number = max(record["round"] for record in lake.lines("rounds"))
-        rows = lake._context.tables.arrow("state")
+        rows = lake._context.tables.driver.arrow("state")
         assert rows is not None and rows.num_rows
-        lake._context.tables.append("state", rows.slice(0, 1).drop_columns("round"), MIN_ROUND)
+        lake._context.tables.writer.append("state", rows.slice(0, 1).drop_columns("round"), MIN_ROUND)
         forged = next(record for record in lake.audit() if record.get("id") == "facts")
         expected = {"table": "state", "round": number if compacted else MIN_ROUND}
         assert (forged["rows"], json.loads(forged["sample"])) == (1, expected)
@@ -137,11 +137,11 @@ def test_rows_of_round_in_progress_are_not_a_mismatch(copy_one_round_lake: LakeC
         before = replace(lake._context.tables.snapshot(), reads_latest=True)
         lake.post("PFS1", "/Sales", b"second", at=f"{DAY}00:05:00Z")
         lake.round(f"{DAY}00:05:00Z")
-        rows = lake._context.tables.arrow("messages")
+        rows = lake._context.tables.driver.arrow("messages")
         assert rows is not None and mismatches(before, Evaluator(spark)) == []
         for ahead, found in ((1, []), (2, [("messages", lake._context.tables.snapshot().row.round + 2, 1)])):
             number = lake._context.tables.snapshot().row.round + ahead
-            other._context.tables.append("messages", rows.slice(0, 1).drop_columns("round"), number)
+            other._context.tables.writer.append("messages", rows.slice(0, 1).drop_columns("round"), number)
             assert mismatches(before, Evaluator(spark)) == found
 
 

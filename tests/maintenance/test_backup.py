@@ -208,11 +208,13 @@ def test_backup_by_spark_is_incremental_and_survives_an_interruption(source, spa
         back_up(source._context.tables, crashing, source._context.runner.materializer, verify=False)
     assert history_rows(copy_of_backup("interrupted")) == previous
     assert source.backup(schema)["files"] is None
-    versions = Tables(spark, schema).versions(["changes", "content", "edits"])
+    versions = Tables(spark, schema).log.versions(["changes", "content", "edits"])
     source.backup(schema, verify=False)
     target = Tables(spark, schema)  # a VACUUM adds versions, but no rows
-    assert {name: target.last_equivalent_version(name, each) for name, each in versions.items()} == target.versions(versions)
-    assert table_creation.UNLIMITED.items() <= target.properties("edits").items()
+    assert {name: target.log.last_equivalent_version(name, each) for name, each in versions.items()} == target.log.versions(
+        versions
+    )
+    assert table_creation.UNLIMITED.items() <= target.log.properties("edits").items()
     with copy_of_backup("restored") as restored:
         with pytest.raises(LakeError, match="has no history before round"):
             restored.state(3)
@@ -222,7 +224,7 @@ def test_backup_by_spark_is_incremental_and_survives_an_interruption(source, spa
         assert history_rows(restored)["changes"] == history_rows(source)["changes"]
         assert history_rows(restored)["receipts"] == history_rows(source)["receipts"]
         table_creation.reset_retention(tables := restored._context.tables, "edits")
-        assert {tables.properties("edits")[key] for key in table_creation.RETENTION} == {"interval 720 hours"}
+        assert {tables.log.properties("edits")[key] for key in table_creation.RETENTION} == {"interval 720 hours"}
     with pytest.raises(RefusedError, match="has been used as a lake"):
         Lake.open(schema, spark).backup(tmp_path / "restored")
 
@@ -250,9 +252,9 @@ def test_token_of_a_round_that_the_backup_lacks_is_rejected(source, spark, tmp_p
 @pytest.mark.exhaustive
 def test_backup_by_spark_frees_the_files_of_purged_bodies(source, spark, tmp_path):
     target = Tables(spark, shutil.copytree(source.where, tmp_path / "backup"))
-    target.set_properties("content", {"delta.deletedFileRetentionDuration": "interval 0 hours"})
+    target.settings.update("content", {"delta.deletedFileRetentionDuration": "interval 0 hours"})
     digest = hashlib.sha256(b"missed").hexdigest()
-    source._context.tables.delete("content", f"hash = '{digest}'")
+    source._context.tables.writer.delete("content", f"hash = '{digest}'")
 
     def stored():
         files = (tmp_path / "backup" / "content").glob("*.parquet")

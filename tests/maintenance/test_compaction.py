@@ -20,7 +20,8 @@ from pfspark.replication.runner import Runner
 from pfspark.spark.data.conversion import input_schema, rows_of
 from pfspark.spark.data.relation import Relation
 from pfspark.spark.execution.evaluator import Evaluator
-from pfspark.storage.delta import delta_rs, table_creation, table_io
+from pfspark.storage.backends.spark import writer as spark_writer
+from pfspark.storage.delta import delta_rs, table_creation
 from pfspark.storage.rounds.ledger import HISTORY_TABLES, LEDGER
 from pfspark.storage.tables import Tables
 from tests.support.golden_lakes import golden_lake
@@ -43,13 +44,13 @@ pytestmark = [pytest.mark.integration, pytest.mark.data_loss]
 def compact(lake: Lake, *names: str) -> None:
     """Compact these tables in a maintenance round."""
     run_maintenance_round(
-        lake._context.runner, lambda _: ([lake._context.tables.optimize_and_vacuum(name) for name in names], {})
+        lake._context.runner, lambda _: ([lake._context.tables.compactor.optimize_and_vacuum(name) for name in names], {})
     )
 
 
 def has_uncommitted_rewrite(lake: Lake) -> bool:
     tables = lake._context.tables
-    return tables.was_rewritten("state", tables.snapshot().row.versions["state"])
+    return tables.log.was_rewritten("state", tables.snapshot().row.versions["state"])
 
 
 def pending_edit_ids(root: Path, spark: SparkSession) -> set[str]:
@@ -93,7 +94,7 @@ def test_lake_is_readable_after_external_optimize_and_vacuum(idle_lake_path: Pat
 def test_rolled_back_ledger_is_rejected(idle_lake_path: Path, spark: SparkSession) -> None:
     """Otherwise committed round numbers would be reused, with their rows still in place. Restoring the ledger fixes it."""
     with Lake.open(idle_lake_path, spark) as lake:
-        ledger, last = lake._context.tables.name(LEDGER), lake._context.tables.version(LEDGER)
+        ledger, last = lake._context.tables.name(LEDGER), lake._context.tables.log.version(LEDGER)
         spark.sql(f"RESTORE TABLE {ledger} TO VERSION AS OF {last - 2}")
     with Lake.open(idle_lake_path, spark) as lake:
         lake.post("PFS1", "/Sales", b"more", name="more")
@@ -113,15 +114,15 @@ def test_compaction_commits_are_not_read_as_user_changes(copy_new_lake: LakeCopi
         before = tables.snapshot().row.versions
         lake.round(f"{DAY}00:00:00Z")
         lake.store("PFS3", "Redmond")
-        original = tables.versions(("edits", "links", "organizations"))
+        original = tables.log.versions(("edits", "links", "organizations"))
         compact(lake, "edits", "links", "organizations", "stores")
         after = tables.snapshot().row
         assert after.kind == "maintained"
         for name in original:
-            assert after.versions[name] == tables.version(name), name
-        assert tables.version("edits") > original["edits"], "its files were compacted"
+            assert after.versions[name] == tables.log.version(name), name
+        assert tables.log.version("edits") > original["edits"], "its files were compacted"
         assert after.cursors["edits"] == after.versions["edits"]
-        assert after.versions["stores"] == before["stores"] + 2 < tables.version("stores")  # the third store was added since
+        assert after.versions["stores"] == before["stores"] + 2 < tables.log.version("stores")  # the third store was added since
         assert "PFS3" in lake.round(f"{DAY}00:05:00Z").made["replicas"]["store"].to_pylist()
         minutes = (f"{DAY}00:{minute:02}:00Z" for minute in range(6, 60))
         while lake.round(next(minutes)).turns:
@@ -172,7 +173,7 @@ def test_reader_sees_one_round_during_compaction(copy_one_round_lake: LakeCopier
         tables, before = lake._context.tables, lake._context.tables.snapshot()
         expected = sorted(map(str, before.read("state").collect()))
         renumbered = before.read("state").withColumn("round", F.lit(before.row.round + 1).cast("bigint"))
-        tables.rewrite("state", renumbered, before.row.round + 1)
+        tables.writer.rewrite("state", renumbered, before.row.round + 1)
         assert expected and sorted(map(str, before.read("state").collect())) == expected
         assert sorted(map(str, tables.snapshot().read("state").collect())) == expected  # before the ledger records the rewrite
 
@@ -183,18 +184,18 @@ def test_rewrite_and_delete_work_in_bulk(
     """A rewritten table has one file unless it is large. Any number of bodies is deleted in one commit."""
     with Lake.open(copy_one_round_lake("lake"), spark) as lake:
         tables, round = lake._context.tables, lake._context.tables.snapshot().row.round
-        expected = sorted(map(str, tables.read_raw("state").collect()))
+        expected = sorted(map(str, tables.reader.read_raw("state").collect()))
         for rows, files in ((len(expected), 1), ((len(expected) + 1) // 2, 2)):
-            monkeypatch.setattr(table_io, "MAX_ROWS_PER_FILE", rows)
-            tables.rewrite("state", tables.read_raw("state").coalesce(1), round + files)  # each as a later round
-            assert len(tables.read_raw("state").inputFiles()) == files
-            assert sorted(map(str, tables.read_raw("state").collect())) == expected
-        before, bodies = tables.version("content"), tables.count("content")
-        hashes = tables.read_raw("content").select("hash").distinct()
-        assert tables.delete_matching("content", hashes, "content.at < TIMESTAMP '2000-01-01'") == 0  # all are newer
-        assert tables.count("content") == bodies > 0
-        assert tables.delete_matching("content", hashes, "content.size > 0") == bodies
-        assert (tables.count("content"), tables.version("content")) == (0, before + 1)
+            monkeypatch.setattr(spark_writer, "MAX_ROWS_PER_FILE", rows)
+            tables.writer.rewrite("state", tables.reader.read_raw("state").coalesce(1), round + files)  # each as a later round
+            assert len(tables.reader.read_raw("state").inputFiles()) == files
+            assert sorted(map(str, tables.reader.read_raw("state").collect())) == expected
+        before, bodies = tables.log.version("content"), tables.reader.count("content")
+        hashes = tables.reader.read_raw("content").select("hash").distinct()
+        assert tables.writer.delete_matching("content", hashes, "content.at < TIMESTAMP '2000-01-01'") == 0  # all are newer
+        assert tables.reader.count("content") == bodies > 0
+        assert tables.writer.delete_matching("content", hashes, "content.size > 0") == bodies
+        assert (tables.reader.count("content"), tables.log.version("content")) == (0, before + 1)
 
 
 def test_folder_retention_overrides_policy(spark: SparkSession) -> None:
@@ -285,14 +286,15 @@ def test_maintenance_compacts_sorts_and_cleans_up(spark: SparkSession, tmp_path:
     monkeypatch.setattr(compaction, "MIN_SUPERSEDED", 12)
     monkeypatch.setattr(compaction, "MAX_ROWS_PER_FILE", 4)
     with Lake.open(root, spark) as lake:
-        tables, delivered = lake._context.tables, lake._context.tables.count("in_flight")
-        tables.append("hierarchy", rows_of("hierarchy", [{"org": "main"}], ["round"]), tables.last_round() + 1)
+        tables, delivered = lake._context.tables, lake._context.tables.reader.count("in_flight")
+        tables.writer.append("hierarchy", rows_of("hierarchy", [{"org": "main"}], ["round"]), tables.last_round() + 1)
         removed = lake.maintain(f"{DAY}00:30:00Z", history=timedelta(days=7))
         assert table_creation.retained_history(tables) == timedelta(days=7)
         assert (removed["hierarchy"], removed["in_flight"]) == (1, delivered)
         assert "hierarchy" not in tables.snapshot().row.facts
         folders = [
-            {*pq.read_table(file)["folder"].to_pylist()} for file in delta_rs.paths(root / "state", tables.version("state")) or ()
+            {*pq.read_table(file)["folder"].to_pylist()}
+            for file in delta_rs.paths(root / "state", tables.log.version("state")) or ()
         ]
         assert sorted(filter(None, folders), key=min) == [{"1-1"}, {"PFS1:1"}]
         assert not [*root.glob("_base*")]
@@ -321,6 +323,6 @@ def test_deleted_bodies_are_kept_for_folder_retention_and_recovered_by_a_restore
         lake.restore("PFS1", to, now="2026-02-01T01:00:00Z")
         assert lake.export_mail("PFS1", "/Default", tmp_path / "now", "eml") == 1
         assert failed_checks(lake) == set()
-        lake._context.tables.delete("content", "length(body) = 8")
+        lake._context.tables.writer.delete("content", "length(body) = 8")
         with pytest.raises(LakeError, match="The body of PFS1:1 is missing"):
             lake.export_mail("PFS1", "/Default", tmp_path / "gone")

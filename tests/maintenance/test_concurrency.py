@@ -16,7 +16,7 @@ from pfspark.storage import content_batches
 from pfspark.storage.delta import delta_rs
 from pfspark.storage.rounds import round_commit
 from pfspark.storage.rounds.round_commit import Purpose
-from pfspark.storage.sidecars import locks
+from pfspark.storage.sidecars import locks, writer_lock
 from pfspark.storage.tables import Tables
 from tests.support.clocks import replaced_sleep
 from tests.support.lakes import DAY, assert_same_state, failed_checks, registered, run_at, stored_state
@@ -38,11 +38,11 @@ def test_writers_wait_for_a_step_of_maintenance_and_say_so(tmp_path, monkeypatch
         with tables.writing() as writer:
             return writer.open().row.round
 
-    with tables.announcing_maintenance() as give_way, ThreadPoolExecutor() as threads:
-        with tables.writing(Purpose.MAINTENANCE), locks.append_lock(tables.local_dir):
-            waiting = threads.submit(claim), threads.submit(tables.append, "edits", rows_of("edits", [{"org": "main"}]))
+    with tables.sidecars.announcing_maintenance() as give_way, ThreadPoolExecutor() as threads:
+        with tables.writing(Purpose.MAINTENANCE), locks.append_lock(tables.location.path):
+            waiting = threads.submit(claim), threads.submit(tables.writer.append, "edits", rows_of("edits", [{"org": "main"}]))
             wait_until(lambda: "waiting for maintenance" in caplog.text and "waiting for another process" in caplog.text)
-            time.sleep(2 * round_commit.LOCK_POLL_S)
+            time.sleep(2 * writer_lock.LOCK_POLL_S)
         assert [each.result() for each in waiting] == [2, None]
         with replaced_sleep(locks, (pauses := []).append):
             give_way()
@@ -51,7 +51,7 @@ def test_writers_wait_for_a_step_of_maintenance_and_say_so(tmp_path, monkeypatch
         monkeypatch.setattr(round_commit, "MAX_WAIT", timedelta(0))
         with tables.writing(), pytest.raises(OtherWriterError, match="Another writer is running rounds"):
             claim()
-    assert not tables.maintenance_needs_lock()
+    assert not tables.sidecars.maintenance_needs_lock()
 
 
 @pytest.mark.integration
@@ -104,7 +104,7 @@ def test_round_in_a_catalog_waits_for_the_rewrite_and_then_commits(copy_busy_lak
 @pytest.mark.exhaustive
 def test_failed_rewrite_in_a_catalog_keeps_no_writer_waiting(spark, tmp_path, monkeypatch):
     monkeypatch.setattr(locks, "reporting_long_wait", pytest.fail)
-    with registered(spark, Tables.create(spark, tmp_path / "lake").local_dir, "spark_catalog.failed_rewrite") as schema:
+    with registered(spark, Tables.create(spark, tmp_path / "lake").location.path, "spark_catalog.failed_rewrite") as schema:
         tables = Tables.open(spark, schema)
         with tables.writing(Purpose.REWRITE) as maintenance:
             maintenance.open()
@@ -141,14 +141,14 @@ def test_large_files_of_bodies_are_not_rewritten_and_are_purged_in_batches(spark
     # delta-rs merges only files that were written one after the other.
     for day, size in enumerate([10, 10, delta_rs.LARGE_FILE_SIZE, delta_rs.LARGE_FILE_SIZE], 1):
         body = {"hash": str(day), "body": os.urandom(size), "size": size, "at": datetime(2026, 1, day, tzinfo=UTC)}
-        tables.append("content", rows_of("content", [body]))
-    before = {*delta_rs.paths(tables.local_dir / "content")}
+        tables.writer.append("content", rows_of("content", [body]))
+    before = {*delta_rs.paths(tables.location.path / "content")}
     monkeypatch.setattr(limits, "MAX_BYTES", 1 if with_spark else limits.MAX_BYTES)
-    tables.optimize_and_vacuum("content")
-    after = {*delta_rs.paths(tables.local_dir / "content")}
+    tables.compactor.optimize_and_vacuum("content")
+    after = {*delta_rs.paths(tables.location.path / "content")}
     assert [each.stat().st_size > delta_rs.LARGE_FILE_SIZE for each in before & after] == [True, True] and len(after) == 3
 
     monkeypatch.setattr(content_batches, "BATCH_BYTES", delta_rs.LARGE_FILE_SIZE)
-    keys = spark.createDataFrame(tables.arrow("content", columns=["hash", "at"])).where("hash != '2'")
-    assert [tables.delete_matching("content", keys, each) for each in content_batches.conditions(tables, keys)] == [2, 1]
-    assert tables.arrow("content")["hash"].to_pylist() == ["2"]
+    keys = spark.createDataFrame(tables.driver.arrow("content", columns=["hash", "at"])).where("hash != '2'")
+    assert [tables.writer.delete_matching("content", keys, each) for each in content_batches.conditions(tables, keys)] == [2, 1]
+    assert tables.driver.arrow("content")["hash"].to_pylist() == ["2"]

@@ -71,7 +71,7 @@ def test_damage_stops_a_round_until_it_is_repaired(table, damage, copy_one_round
         tables = Tables(spark, root)
         with tables.writing() as writer:
             file_repair.apply(root, file_repair.plan(root))
-            writer.forget_rounds(tables.version("rounds"))
+            writer.forget_rounds(tables.log.version("rounds"))
         open_round(root, spark)
         assert tables.snapshot().row.round == (3 if table in ("state", "changes", "rounds") else 4)
 
@@ -115,7 +115,7 @@ def test_command_recovers_ingested_edits_and_asks_before_it_drops_pending_ones(c
         DAMAGES[damage](root, "edits")
     assert repair(root, spark) == [("discard writes", "edits")]
     with Lake.open(root, spark) as lake:
-        assert lake._context.tables.arrow("edits")["name"].drop_null().to_pylist() == ["first"]
+        assert lake._context.tables.driver.arrow("edits")["name"].drop_null().to_pylist() == ["first"]
         lake.post("PFS1", "/Sales", b"pending", name="pending", at=f"{DAY}00:01:00Z")
     for table in ("edits", "content"):
         DAMAGES["empty commit"](root, table)
@@ -125,20 +125,20 @@ def test_command_recovers_ingested_edits_and_asks_before_it_drops_pending_ones(c
     with Lake.open(root, spark) as lake:
         lake.round(f"{DAY}00:05:00Z")
         assert names(lake) == ["first", "pending"]  # their data files were intact
-        assert lake._context.tables.read_raw("edits").count() == 3
+        assert lake._context.tables.reader.read_raw("edits").count() == 3
 
 
 @pytest.mark.exhaustive
 def test_command_repairs_the_ledger_in_a_session_that_has_read_the_lost_round(copy_one_round_lake, spark, run):
     root = copy_one_round_lake("lake")
-    assert Tables(spark, root).read_raw("changes").count() == 2
+    assert Tables(spark, root).reader.read_raw("changes").count() == 2
     DAMAGES["short commit"](root, "rounds")
     assert "discard rounds" in run("audit", "--repair", "--lake", str(root), stderr="Audited round 2")
     with Lake.open(root, spark) as lake:
         lake.post("PFS1", "/Sales", b"second", name="second", at=f"{DAY}00:00:00Z")
         lake.round(f"{DAY}00:00:00Z")
         assert names(lake) == ["first", "second"]
-    assert Tables(spark, root).read_raw("changes").count() == 3
+    assert Tables(spark, root).reader.read_raw("changes").count() == 3
 
 
 def test_lake_without_an_intact_round_gets_the_manual_step(copy_one_round_lake, spark):

@@ -20,6 +20,7 @@ from pfspark.maintenance.repair import optional_tables
 from pfspark.model.schemas import IMAP_MAPPING, OPTIONAL_TABLES
 from pfspark.spark.data.conversion import rows_of
 from pfspark.spark.scratch.checkpoint import CHECKPOINTS
+from pfspark.storage.backends.spark.writer import SparkWriter
 from pfspark.storage.backup import backup_files
 from pfspark.storage.delta import table_creation
 from pfspark.storage.delta.delta_log import LOG, Log, commit_name
@@ -58,7 +59,7 @@ def ids(rows):
 def append(lake, *rows):
     tables = lake._context.tables
     table_creation.add_tables(tables, [IMAP_MAPPING])
-    tables.append(IMAP_MAPPING, rows_of(IMAP_MAPPING, rows))
+    tables.writer.append(IMAP_MAPPING, rows_of(IMAP_MAPPING, rows))
 
 
 def fill(lake):
@@ -67,7 +68,7 @@ def fill(lake):
 
 
 def retain_like_an_earlier_release(lake):
-    lake._context.tables.set_properties(IMAP_MAPPING, table_creation.retention(lake._context.tables))
+    lake._context.tables.settings.update(IMAP_MAPPING, table_creation.retention(lake._context.tables))
 
 
 def stored(where, spark):
@@ -109,7 +110,7 @@ def check_queries(lake):
     names, query = OPTIONAL_TABLES[IMAP_MAPPING].names, f"TABLE {IMAP_MAPPING}"
     number = lake._context.tables.snapshot().row.round
     assert (tuple(lake.table(IMAP_MAPPING).columns), ids(lake.sql(query))) == (names, [])
-    assert not table_creation.exists(lake._context.tables, IMAP_MAPPING)
+    assert not lake._context.tables.log.exists(IMAP_MAPPING)
     fill(lake)
     append(lake, later := row("message", "a", 1, deleted=True, at=datetime.now(UTC)))
     assert ids(lake.table(IMAP_MAPPING)) == ids([*ALL, later])
@@ -153,14 +154,14 @@ def test_torn_commit_is_set_aside_even_while_rounds_run(mapped, table, spark):
 
 @pytest.mark.data_loss
 def test_maintenance_keeps_current_rows_and_those_of_a_concurrent_sync(mapped, table, spark, monkeypatch):
-    concurrent, delete = [row("message", "a", 2, 5), row("message", "a", 4, 5)], Tables.delete_matching
+    concurrent, delete = [row("message", "a", 2, 5), row("message", "a", 4, 5)], SparkWriter.delete_matching
 
-    def delete_after_a_sync(tables, name, *args, **options):
+    def delete_after_a_sync(writer, name, *args, **options):
         if name == IMAP_MAPPING:
             append(Lake.open(mapped.where, spark), *concurrent)
-        return delete(tables, name, *args, **options)
+        return delete(writer, name, *args, **options)
 
-    monkeypatch.setattr(Tables, "delete_matching", delete_after_a_sync)
+    monkeypatch.setattr(SparkWriter, "delete_matching", delete_after_a_sync)
     retain_like_an_earlier_release(mapped)
     assert mapped.maintain(f"{DAY}00:05:00Z")[IMAP_MAPPING] == len(HIDDEN) + len(UNUSED)
     assert stored(mapped.where, spark) == ids([*KEPT, *concurrent])
@@ -320,11 +321,11 @@ def test_catalog_lake(spark, tmp_path):
 @pytest.mark.exhaustive
 def test_catalog_table_without_its_log_is_dropped(spark):
     tables = Tables(spark, f"spark_catalog.mapping_{uuid4().hex}")
-    tables.create_schema()
+    tables.location.create()
     table_creation.create(tables, IMAP_MAPPING, timedelta(days=1))
     location = spark.sql(f"DESCRIBE DETAIL {tables.name(IMAP_MAPPING)}").first()["location"].removeprefix("file:")
     shutil.rmtree(Path(location) / LOG)
     remedies = optional_tables.plan(tables, CHECKPOINTS)
     assert [each.what for each in remedies] == ["discard mapping"]
     optional_tables.apply(tables, CHECKPOINTS, remedies)
-    assert tables.list_tables(IMAP_MAPPING) == []
+    assert tables.location.list_tables(IMAP_MAPPING) == []

@@ -29,9 +29,11 @@ def add_false_peer_report(lake: Lake) -> None:
         "org": "main", "store": "PFS1", "folder": "PFS1:1", "entry": "reported", "about": "PFS2", "origin": "PFS2",
         "cn_min": 50, "cn_max": 60, "relayed": False,
     }  # fmt: skip
-    columns = lake._context.tables.read_raw("state").drop("round").schema
+    columns = lake._context.tables.reader.read_raw("state").drop("round").schema
     last = max(record["round"] for record in lake.lines("rounds"))
-    lake._context.tables.append("state", lake._context.tables.spark.createDataFrame([report | {"at": None}], columns), last)
+    lake._context.tables.writer.append(
+        "state", lake._context.tables.spark.createDataFrame([report | {"at": None}], columns), last
+    )
     lake.close()
 
 
@@ -43,7 +45,7 @@ def test_external_modifications_are_detected_and_undone(lake: Lake, tmp_path: Pa
     add_false_peer_report(lake)
     lake._context.tables.spark.sql(f"UPDATE delta.`{lake.where}/content` SET body = X'00' WHERE size = 5")
     malformed = {"hash": "x') OR ('1'='1", "body": b"?", "size": 1, "at": datetime(2026, 1, 5, tzinfo=UTC)}
-    lake._context.tables.append("content", rows_of("content", [malformed]))
+    lake._context.tables.writer.append("content", rows_of("content", [malformed]))
     with pytest.raises(LakeError, match="The body of PFS1:1 does not match its hash"):
         lake.export_mail("PFS1", "/Sales", tmp_path / "out.mbox")
     assert not (tmp_path / "out.mbox").exists()

@@ -376,7 +376,7 @@ def maintain_between_and_during_rounds(lake: Lake, reference: Lake, spark: Spark
 
     def optimize(*names: str) -> None:
         for name in names:
-            other._context.tables.optimize_and_vacuum(name)
+            other._context.tables.compactor.optimize_and_vacuum(name)
 
     def check_past() -> None:
         assert past and {number: replication_results(other, number) for number in past} == past
@@ -403,7 +403,7 @@ def maintain_between_and_during_rounds(lake: Lake, reference: Lake, spark: Spark
 def add_store_and_restore(lake: Lake, to: int) -> None:
     """Add a store and restore another while edits are pending. Leave obsolete bodies and uncommitted rows."""
     tables = lake._context.tables
-    tables.append("state", tables.read_raw("state").toArrow().drop_columns(["round"]), 2)  # round 2 was only opened
+    tables.writer.append("state", tables.reader.read_raw("state").toArrow().drop_columns(["round"]), 2)  # round 2 was only opened
     for name in ("doomed", "draft"):
         lake.post("PFS2", "/Sales", name.encode(), name=name, at=at("00:50"))
     lake.post("PFS2", "/Sales", b"pending", name="pending", at=at("00:55"))
@@ -425,7 +425,7 @@ def remove_rows_and_bodies(lake: Lake, spark: SparkSession) -> None:
     spark.sql(f"UPDATE delta.`{lake.where}/content` SET at = at - INTERVAL 2 DAYS")  # as if written long ago
     removed = lake.maintain(at("05:00"))
     assert removed["state"] > 0 and "content" not in removed
-    assert lake._context.tables.read_raw("state").where("round = 2").count() == 0
+    assert lake._context.tables.reader.read_raw("state").where("round = 2").count() == 0
     assert lake.maintain() == {"content": 2}
     bodies = {bytes(row["body"]) for row in lake.table("content").collect()}
     assert bodies == {b"first", b"missed", b"heard", b"own", b"pending", b"final"}

@@ -10,11 +10,12 @@ import pytest
 from pfspark.lake import Lake
 from pfspark.spark.scratch import spill
 from pfspark.storage import scratch
-from pfspark.storage.sidecars.sidecar_files import SCRATCH
+from pfspark.storage.backends.spark.scratch import UrlScratch
+from pfspark.storage.sidecars.sidecar_files import SCRATCH, SCRATCH_PREFIX
 from pfspark.storage.tables import Tables
 from tests.support.connect import call_as_client
 
-EARLIER_NAME = f"{scratch.PREFIX}{'0' * 32}"
+EARLIER_NAME = f"{SCRATCH_PREFIX}{'0' * 32}"
 
 
 def kept_without_checkpoints(tables):
@@ -40,7 +41,7 @@ def test_sweep_drops_only_old_scratch_tables(spark):
         between = datetime.now(UTC)
         running = kept_without_checkpoints(tables)
         scratch.sweep(tables, between)
-        assert {EARLIER_NAME, "pfsparkxscratchxtheirs"} & {*tables.list_tables("pfspark")} == {"pfsparkxscratchxtheirs"}
+        assert {EARLIER_NAME, "pfsparkxscratchxtheirs"} & {*tables.location.list_tables("pfspark")} == {"pfsparkxscratchxtheirs"}
         assert len(running.frame.collect()) == 3
     finally:
         spark.sql(f"DROP SCHEMA {schema} CASCADE")
@@ -49,7 +50,7 @@ def test_sweep_drops_only_old_scratch_tables(spark):
 @pytest.mark.exhaustive
 def test_sweep_empties_only_old_directories_at_a_url(spark, tmp_path):
     tables, root = Tables(spark, str(tmp_path)), Path(tmp_path, SCRATCH)
-    tables.local_dir = None  # as on an object store
+    tables.scratch = UrlScratch(tables.location)  # as on an object store
 
     def sweep():
         scratch.sweep(tables, datetime.now(UTC) - scratch.MAX_AGE)
@@ -58,8 +59,8 @@ def test_sweep_empties_only_old_directories_at_a_url(spark, tmp_path):
     assert not root.exists()
     kept_without_checkpoints(tables)
     [today] = root.iterdir()
-    abandoned = [today.rename(root / f"{scratch.PREFIX}20260105"), root / EARLIER_NAME]
-    of_earlier_release = root / f"{scratch.PREFIX}{'1' * 32}"
+    abandoned = [today.rename(root / f"{SCRATCH_PREFIX}20260105"), root / EARLIER_NAME]
+    of_earlier_release = root / f"{SCRATCH_PREFIX}{'1' * 32}"
     for each in (abandoned[1], of_earlier_release):
         spark.range(3).write.parquet(f"{each}/rows")
     for each in abandoned:

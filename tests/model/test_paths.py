@@ -47,12 +47,12 @@ def test_long_names_stay_distinct(lake: Lake) -> None:
 
 
 def test_missing_folders_inherit_replicas_in_one_commit(lake: Lake) -> None:
-    before, tree = lake._context.tables.version("edits"), [("24/7", "Night"), ("Büro", "Old")]
+    before, tree = lake._context.tables.log.version("edits"), [("24/7", "Night"), ("Büro", "Old")]
     with pytest.raises(RefusedError, match="levels deep"):
         ensure_folders(lake._context, "main", "A", "/Sales", [("x",) * MAX_FOLDER_DEPTH], None)
     refs = ensure_folders(lake._context, "main", "A", r"\Sales", tree, None)
     assert ensure_folders(lake._context, "main", "A", "/Sales", tree, None) == refs
-    assert lake._context.tables.version("edits") == before + 1
+    assert lake._context.tables.log.version("edits") == before + 1
     assert refs["24/7", "Night"] == lake._context.resolve_folder("main", "A", r"\Sales\24/7\Night")
     assert replica_lists(lake).items() >= {("/Sales/24%2F7/Night", "AB"), ("/Sales/Büro/Old", "A")}
 

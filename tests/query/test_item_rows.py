@@ -53,9 +53,9 @@ def test_result_is_pinned_and_since_continues_from_it(lake: Lake) -> None:
 def test_damaged_rows_are_skipped_and_a_body_without_an_intact_row_fails(lake: Lake, run: Callable[..., str]) -> None:
     tables = lake._context.tables
     first, yours, mine = (hashlib.sha256(body).hexdigest() for body in (b"first", b"yours", b"mine, better"))
-    tables.delete("content", f"hash IN ('{yours}', '{mine}')")
+    tables.writer.delete("content", f"hash IN ('{yours}', '{mine}')")
     rows = [(first, b"damaged"), (first, None), (first, b"first"), (mine, b"damaged")]
-    tables.append("content", rows_of("content", [{"hash": digest, "body": body} for digest, body in rows]))
+    tables.writer.append("content", rows_of("content", [{"hash": digest, "body": body} for digest, body in rows]))
     assert contents(lake.items("PFS1", "/Sales", bodies=True).where("name = 'first'")) == [("first", b"first")]
     with pytest.raises(SPARK_ERRORS, match=r"Cannot read /Sales at PFS1\. The body of PFS1:2 does not match its hash"):
         lake.items("PFS1", bodies=True).collect()

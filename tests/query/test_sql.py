@@ -108,7 +108,7 @@ def test_plain_sql_agrees(new_lake_path: Path, spark: SparkSession, tmp_path: Pa
         assert first is not None
         lake.close()
         stray = {"org": "main", "message_id": "stray", "recipient": "PFS2", "deleted": False, "round": first + 1}
-        lake._context.tables.append("in_flight", rows_of("in_flight", [stray]))
+        lake._context.tables.writer.append("in_flight", rows_of("in_flight", [stray]))
         last = lake.round(f"{DAY}00:05:00Z").round
         assert not lake.table("in_flight").where("deleted").isEmpty()
         for number, as_of in ((last, None), (first, first)):

@@ -113,7 +113,7 @@ def test_writer_recovers_from_interruption_at_any_commit(
             assert tables.read("changes").count() == 4, point
             assert_same_state(before, stored_state(disturbed))
         last = row.round
-    assert all(tables.count(name) > tables.snapshot().arrow(name).num_rows for name in ROUND_TABLES)
+    assert all(tables.reader.count(name) > tables.snapshot().arrow(name).num_rows for name in ROUND_TABLES)
     tables.hook = lambda point: None
     assert_finishes_like(reference, disturbed)
 

@@ -28,6 +28,6 @@ def test_latest_valid_directory_entry_wins_in_any_order():
 def test_edits_without_a_key_are_ignored_and_invalid_times_become_null(spark, tmp_path):
     with Lake.create(tmp_path / "lake", spark) as lake:
         for variant in ({}, {"org": None}, {"edit_id": None}, {"edit_id": "far", "at": OUT_OF_RANGE}):
-            lake._context.tables.append("edits", rows_of("edits", [{"org": "o", "edit_id": "valid", "at": NOW} | variant]))
+            lake._context.tables.writer.append("edits", rows_of("edits", [{"org": "o", "edit_id": "valid", "at": NOW} | variant]))
             pending = values(spark, lake._context.state().node("edits"), "edit_id", "at")
     assert pending == [("far", None), ("valid", NOW)]

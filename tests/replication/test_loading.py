@@ -94,5 +94,5 @@ def test_round_commits_if_the_receipts_fit_the_cache_and_the_changes_do_not(copy
     with Lake.open(copy_one_round_lake("lake"), spark) as lake:
         lake.post("PFS1", "/Sales", b"second", name="second", at="2026-01-05T00:05:00Z")
         state = lake._context.head().state
-        state.replace("changes", state.evaluator.spilled(state.relation("changes")))
+        state.replace("changes", state.evaluator.move_to_executors(state.relation("changes")))
         assert lake.round("2026-01-05T00:05:00Z").counts["changes"] == 1

@@ -59,6 +59,6 @@ def test_idle_run_reads_the_directory_only_to_report_an_invalid_organization(spa
         assert lake.round(NOW).round
         assert idle_run(1) == (False, [])
         lake.store("PFS1", "Redmond")
-        lake._context.tables.append("organizations", rows_of("organizations", [{"org": "invalid", "at": NOW}]))
+        lake._context.tables.writer.append("organizations", rows_of("organizations", [{"org": "invalid", "at": NOW}]))
         assert lake.round(NOW + timedelta(minutes=5)).round
         assert idle_run(6) == (True, ["invalid"])

@@ -44,6 +44,6 @@ def test_invalid_cache_size_is_refused(monkeypatch, text):
 
 def test_spooled_rows_are_complete_beyond_the_first_page(spark, monkeypatch):
     monkeypatch.setattr(evaluator, "PAGE_ROWS", 2)
-    spooled = evaluator.Evaluator(spark).spooled(({"id": each} for each in range(5)), "id bigint")
+    spooled = evaluator.Evaluator(spark).from_records(({"id": each} for each in range(5)), "id bigint")
     assert spooled.rows is None
     assert sorted(row["id"] for row in spooled.frame(spark).collect()) == [0, 1, 2, 3, 4]

@@ -15,6 +15,7 @@ from pfspark.spark.execution.evaluator import Evaluator
 from pfspark.spark.scratch import leases, spill
 from pfspark.spark.scratch.checkpoint import CHECKPOINTS
 from pfspark.storage import scratch
+from pfspark.storage.backends.spark.scratch import UrlScratch
 from pfspark.storage.failures import SPARK_ERRORS
 from pfspark.storage.tables import Tables
 
@@ -70,12 +71,12 @@ def test_loop_over_changed_items_keeps_bounded_scratch_data_until_close(lake, tm
 def test_reader_without_checkpoints_removes_earlier_files_and_their_path(spark, tmp_path):
     """Spark Connect resolves a path for every action, so one that remained would give an outdated DataFrame no rows."""
     tables = Tables(spark, str(tmp_path))
-    tables.local_dir = None  # as on an object store
+    tables.scratch = UrlScratch(tables.location)  # as on an object store
     storage = scratch.Scratch(tables)
     storage._supports_checkpoints = False
     evaluator, paths = Evaluator(spark, storage.materializer), []
     for _ in range(3):
-        [file] = evaluator.dataframe(evaluator.spilled(Relation.of([{"n": 1}], "n int"))).inputFiles()
+        [file] = evaluator.user_dataframe(evaluator.move_to_executors(Relation.of([{"n": 1}], "n int"))).inputFiles()
         paths.append(file.rpartition("/")[0])
     assert spark.read.parquet(paths[-1]).count() == 1
     with pytest.raises(SPARK_ERRORS, match="PATH_NOT_FOUND"):

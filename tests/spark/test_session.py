@@ -188,7 +188,7 @@ def test_dataframe_for_users_belongs_to_their_session(spark: SparkSession) -> No
     """Otherwise their SQL could not see a temporary view of it."""
     evaluator = Evaluator(spark, FILE_MATERIALIZER)
     in_child = Relation.lazy(tuning.session_for_rows(spark, tuning.BULK_ROWS).range(3))
-    evaluator.dataframe(in_child).createOrReplaceTempView("from_child")
+    evaluator.user_dataframe(in_child).createOrReplaceTempView("from_child")
     assert spark.sql("SELECT sum(id) FROM from_child").first()[0] == 3
     spark.catalog.dropTempView("from_child")
 

@@ -45,7 +45,7 @@ def lake(spark: SparkSession, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -
 
 def append_edits(tables: Tables, *edits: str) -> None:
     rows = [{"org": "main", "edit_id": each, "store": "PFS1", "at": START, "action": "post", "written": START} for each in edits]
-    tables.append("edits", rows_of("edits", rows))
+    tables.writer.append("edits", rows_of("edits", rows))
 
 
 @pytest.mark.integration

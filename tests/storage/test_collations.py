@@ -11,6 +11,7 @@ from pfspark.spark.data.conversion import empty_frame
 from pfspark.storage import scratch
 from pfspark.storage.delta import table_creation
 from pfspark.storage.publication import ALL_TABLES, PublicationTarget
+from pfspark.storage.sidecars.sidecar_files import SCRATCH_PREFIX
 from pfspark.storage.tables import Tables
 from tests.support.connect import call_as_client
 
@@ -29,7 +30,7 @@ def stored_definitions(spark, lake_path, schema, clause):
         with PublicationTarget(Tables(spark, str(lake_path)), schema).opened("lake"):
             pass
         definitions, properties = [], []
-        for name in (*tables.list_tables(scratch.PREFIX), "changes", *ALL_TABLES):
+        for name in (*tables.location.list_tables(SCRATCH_PREFIX), "changes", *ALL_TABLES):
             [detail] = spark.sql(f"DESCRIBE DETAIL {tables.name(name)}").collect()
             directory = Path(detail["location"].removeprefix("file:"))
             assert [each.name for each in DeltaTable(directory).schema().fields] == spark.table(tables.name(name)).columns

@@ -2,17 +2,17 @@
 
 import os
 from pathlib import Path
-from types import SimpleNamespace
 
 import pytest
 
 from pfspark.mail import write_eml
 from pfspark.mail.staging import staged
+from pfspark.storage.backends.backend import Backend
 from pfspark.storage.backup import copy_access
 from tests.support.file_sync import acl
 from tests.support.unprivileged import IS_ROOT, NOBODY, temporary_home
 
-AT_URL = SimpleNamespace(local_dir=None, in_schema=False, where="s3a://bucket/lake")
+AT_URL = Backend(pytest.fail, "s3a://bucket/lake")
 
 
 def mode(path):
@@ -20,7 +20,7 @@ def mode(path):
 
 
 def local(path):
-    return SimpleNamespace(local_dir=path, where=str(path))
+    return Backend(pytest.fail, f"file:{path}")
 
 
 @pytest.mark.skipif(not IS_ROOT, reason="needs root")

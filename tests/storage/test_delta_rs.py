@@ -29,7 +29,10 @@ from pfspark.lake import Lake
 from pfspark.model.schemas import IMAP_MAPPING, TABLES
 from pfspark.spark.data import limits
 from pfspark.spark.data.conversion import rows_of, schema_of
-from pfspark.storage.delta import delta_rs, delta_rs_cache, hard_links, table_creation, table_io
+from pfspark.storage.backends.local import compactor as local_compactor
+from pfspark.storage.backends.spark import compactor as spark_compactor
+from pfspark.storage.backends.table_rows import conform
+from pfspark.storage.delta import delta_rs, delta_rs_cache, hard_links, table_creation
 from pfspark.storage.rounds import round_commit
 from pfspark.storage.rounds.ledger import LEDGER
 from pfspark.storage.sidecars.sidecar_files import WRITER_LOCK
@@ -63,7 +66,7 @@ def rows(name: str) -> pa.Table:
 
 
 def rows_as_json(tables: Tables, name: str) -> list[str]:
-    frame = tables.read_raw(name).toArrow()
+    frame = tables.reader.read_raw(name).toArrow()
     return sorted(json.dumps(row, default=str, sort_keys=True) for row in frame.to_pylist())
 
 
@@ -82,16 +85,16 @@ def test_spark_and_delta_rs_read_each_others_writes(tables: Tables, name: str, m
     delta_rs_appends = []
     original = delta_rs.append
     monkeypatch.setattr(delta_rs, "append", lambda *args, **kwargs: (delta_rs_appends.append(name), original(*args, **kwargs)))
-    tables.append(name, written)
+    tables.writer.append(name, written)
     once = rows_as_json(tables, name)
     assert len(once) == 3 and delta_rs_appends == [name]
     monkeypatch.setattr(delta_rs, "IS_INSTALLED", False)
-    tables.append(name, written)
+    tables.writer.append(name, written)
     monkeypatch.setattr(delta_rs, "IS_INSTALLED", True)
     assert rows_as_json(tables, name) == sorted(2 * once) and delta_rs_appends == [name]
     if name in ("edits", "state"):
-        tables.optimize_and_vacuum(name)
-        tables.append(name, written)
+        tables.compactor.optimize_and_vacuum(name)
+        tables.writer.append(name, written)
         assert rows_as_json(tables, name) == sorted(3 * once)
         from deltalake import DeltaTable
 
@@ -109,21 +112,21 @@ def test_dataset_uses_native_arrow_file_system(tables: Tables) -> None:
 @pytest.mark.integration
 @pytest.mark.data_loss
 def test_change_feed_includes_edits_of_both_writers(tables: Tables, monkeypatch: pytest.MonkeyPatch) -> None:
-    before = tables.version("edits")
+    before = tables.log.version("edits")
     one = {"org": "o", "edit_id": "one", "store": "A", "at": AT, "action": "post", "properties": [("a", "b")]}
-    tables.append("edits", rows_of("edits", [one]))
+    tables.writer.append("edits", rows_of("edits", [one]))
     monkeypatch.setattr(delta_rs, "IS_INSTALLED", False)
-    tables.append("edits", rows_of("edits", [{**one, "edit_id": "two"}]))
-    fresh = tables.edits_between(before, tables.version("edits")).frame(tables.spark).toArrow().to_pylist()
+    tables.writer.append("edits", rows_of("edits", [{**one, "edit_id": "two"}]))
+    fresh = tables.reader.edits_between(before, tables.log.version("edits")).frame(tables.spark).toArrow().to_pylist()
     assert {row["edit_id"]: row["properties"] for row in fresh} == {"one": [("a", "b")], "two": [("a", "b")]}
 
 
 @pytest.mark.exhaustive
 def test_append_records_round_in_commit_metadata(tables: Tables) -> None:
-    tables.append("state", rows_of("state", [{"org": "o", "store": "A", "folder": "A:1"}], ["round"]), 7)
+    tables.writer.append("state", rows_of("state", [{"org": "o", "store": "A", "folder": "A:1"}], ["round"]), 7)
     [last] = tables.spark.sql(f"DESCRIBE HISTORY {tables.name('state')} LIMIT 1").collect()
     assert last["userMetadata"] == "7"
-    assert tables.read_raw("state").where("round = 7").count() == 1
+    assert tables.reader.read_raw("state").where("round = 7").count() == 1
 
 
 @pytest.mark.exhaustive
@@ -132,10 +135,10 @@ def test_externally_added_column_is_null_in_new_rows(spark: SparkSession, tmp_pa
     for name in ("stores", "state"):
         note = deltalake.Field("note", deltalake.schema.PrimitiveType("string"))
         deltalake.DeltaTable(tmp_path / "lake" / name).alter.add_columns([note])
-        tables.append(name, rows(name))
-        result = tables.arrow(name)
-        assert result is not None and result.equals(tables.conform(name, rows(name), None))
-        assert tables.read_raw(name).toArrow()["note"].to_pylist() == [None] * 3
+        tables.writer.append(name, rows(name))
+        result = tables.driver.arrow(name)
+        assert result is not None and result.equals(conform(name, rows(name), None))
+        assert tables.reader.read_raw(name).toArrow()["note"].to_pylist() == [None] * 3
 
 
 @pytest.mark.exhaustive
@@ -157,7 +160,7 @@ def test_unsupported_writer_features_fall_back_to_spark(spark: SparkSession, tmp
     for name in ("edits", "state", LEDGER):
         spark.sql(f"ALTER TABLE {tables.name(name)} {alteration.replace('(org)', '(round)' if name == LEDGER else '(org)')}")
     for name in ("edits", "state"):
-        tables.append(name, rows(name))
+        tables.writer.append(name, rows(name))
         assert rows_as_json(tables, name) == sorted(
             json.dumps(row, default=str, sort_keys=True) for row in rows(name).to_pylist()
         )
@@ -172,7 +175,7 @@ def test_delta_rs_write_failure_raises_lake_error(tables: Tables, monkeypatch: p
 
     monkeypatch.setattr(delta_rs, "append", full)
     with pytest.raises(LakeError, match=r"`state` in .* could not be written: No space left on device"):
-        tables.append("state", rows_of("state", [], ["round"]), 8)
+        tables.writer.append("state", rows_of("state", [], ["round"]), 8)
 
 
 @pytest.mark.exhaustive
@@ -205,7 +208,9 @@ def test_next_writer_compacts_long_ledger(gap_lake_path: Path, spark: SparkSessi
 
     before, initial = round_records(), delta_rs.file_count(gap_lake_path / LEDGER)
     assert initial > 3
-    monkeypatch.setattr(table_io, "MAX_LEDGER_FILES", initial + 2)  # the first writer adds two rows before its round: it migrates
+    monkeypatch.setattr(
+        local_compactor, "MAX_LEDGER_FILES", initial + 2
+    )  # the first writer adds two rows before its round: it migrates
     with Lake.open(gap_lake_path, spark) as lake:
         lake.round(lake.answers().at["main"] + timedelta(minutes=15))
     after = delta_rs.file_count(gap_lake_path / LEDGER)
@@ -225,7 +230,7 @@ def test_long_run_compacts_round_tables(copy_new_lake: LakeCopier, spark: SparkS
     files: list[int] = []
 
     def run_rounds(name: str, max_files: int) -> tuple[Path, list[str]]:
-        monkeypatch.setattr(table_io, "MAX_LEDGER_FILES", max_files)
+        monkeypatch.setattr(local_compactor, "MAX_LEDGER_FILES", max_files)
         path = copy_new_lake(name)
         with Lake.open(path, spark) as lake:
             for quarter in range(5):
@@ -252,22 +257,22 @@ def test_long_run_compacts_round_tables(copy_new_lake: LakeCopier, spark: SparkS
 @pytest.mark.data_loss
 def test_transaction_number_is_committed_once(tables: Tables, monkeypatch: pytest.MonkeyPatch) -> None:
     """Covers a number that delta-rs, Spark or a concurrent writer has already committed."""
-    assert tables.local_dir is not None
-    path, row = tables.local_dir / LEDGER, rows(LEDGER).slice(0, 1)
+    assert tables.location.path is not None
+    path, row = tables.location.path / LEDGER, rows(LEDGER).slice(0, 1)
 
     def by_spark(number: int) -> None:
         options = {"txnAppId": "test", "txnVersion": str(number)}
-        tables.save(LEDGER, tables.to_dataframe(LEDGER, row, None), "append", options)
+        tables.writer.save(LEDGER, tables.writer.to_dataframe(LEDGER, row, None), "append", options)
 
     def by_delta_rs(number: int) -> bool:
-        return delta_rs.append_once(path, tables.conform(LEDGER, row, None), str(number), "test", number)
+        return delta_rs.append_once(path, conform(LEDGER, row, None), str(number), "test", number)
 
-    before = tables.count(LEDGER)
+    before = tables.reader.count(LEDGER)
     assert by_delta_rs(1) and not by_delta_rs(1) and by_delta_rs(2)
     by_spark(2)
-    assert tables.count(LEDGER) == before + 2
+    assert tables.reader.count(LEDGER) == before + 2
     by_spark(3)
-    assert not by_delta_rs(3) and tables.count(LEDGER) == before + 3
+    assert not by_delta_rs(3) and tables.reader.count(LEDGER) == before + 3
 
     def write_concurrently(*args: Any, **kwargs: Any) -> None:
         monkeypatch.undo()
@@ -275,7 +280,7 @@ def test_transaction_number_is_committed_once(tables: Tables, monkeypatch: pytes
         deltalake.write_deltalake(*args, **kwargs)
 
     monkeypatch.setattr(deltalake, "write_deltalake", write_concurrently)
-    assert not by_delta_rs(4) and tables.count(LEDGER) == before + 4
+    assert not by_delta_rs(4) and tables.reader.count(LEDGER) == before + 4
     assert by_delta_rs(5)
 
 
@@ -323,22 +328,24 @@ def test_small_table_is_optimized_and_vacuumed_without_spark(spark: SparkSession
     Tables.create(spark, tmp_path / "lake")
     tables = Tables.open(no_session, f"file:{tmp_path}/lake")
     for nth in range(3):
-        tables.append("edits", rows_of("edits", [{"org": "o", "edit_id": str(nth), "store": "A", "action": "post", "at": AT}]))
-    last = tables.version("edits")
+        tables.writer.append(
+            "edits", rows_of("edits", [{"org": "o", "edit_id": str(nth), "store": "A", "action": "post", "at": AT}])
+        )
+    last = tables.log.version("edits")
     young, old = (orphan_file(path, f"part-{days}.parquet", timedelta(days=days)) for days in (1, 90))
     kept = [orphan_file(path, "_beside/part.parquet", timedelta(days=90)), *path.glob("_delta_log/*.json")]
     files = delta_rs.file_count(path)
-    tables.optimize_and_vacuum("edits")
+    tables.compactor.optimize_and_vacuum("edits")
     assert (files, delta_rs.file_count(path)) == (3, 1)
     assert not old.exists() and young.exists() and all(file.exists() for file in kept)
-    assert tables.last_equivalent_version("edits", last) == tables.version("edits") > last
-    assert not tables.was_rewritten("edits", last)
+    assert tables.log.last_equivalent_version("edits", last) == tables.log.version("edits") > last
+    assert not tables.log.was_rewritten("edits", last)
     for version, rows in ((last - 1, 2), (last, 3), (None, 3)):
-        result = tables.arrow("edits", version)
+        result = tables.driver.arrow("edits", version)
         assert result is not None and sorted(result["edit_id"].to_pylist()) == [str(nth) for nth in range(rows)]
-    tables.append("edits", rows_of("edits", [{"org": "o", "edit_id": "3", "store": "A", "action": "post", "at": AT}]))
-    assert tables.edits_between(last, tables.version("edits")).rows["edit_id"].to_pylist() == ["3"]
-    assert tables.count("edits") == Tables.open(spark, tmp_path / "lake").read_raw("edits").count() == 4
+    tables.writer.append("edits", rows_of("edits", [{"org": "o", "edit_id": "3", "store": "A", "action": "post", "at": AT}]))
+    assert tables.reader.edits_between(last, tables.log.version("edits")).rows["edit_id"].to_pylist() == ["3"]
+    assert tables.reader.count("edits") == Tables.open(spark, tmp_path / "lake").read_raw("edits").count() == 4
 
 
 @pytest.mark.data_loss
@@ -351,26 +358,26 @@ def test_table_with_deletion_vectors_falls_back_to_spark(
     name, path = tables.name("state"), tmp_path / "lake" / "state"
     spark.sql(f"ALTER TABLE {name} SET TBLPROPERTIES ('delta.enableDeletionVectors' = 'true')")
     written = rows_of("state", [{"org": "o", "store": store, "folder": "A:1", "round": 1} for store in "ABC"])
-    tables.save("state", tables.to_dataframe("state", written, None), "append", {})
-    tables.delete("state", "store = 'B'")
+    tables.writer.save("state", tables.writer.to_dataframe("state", written, None), "append", {})
+    tables.writer.delete("state", "store = 'B'")
     assert [*path.glob("deletion_vector*")]
     assert delta_rs.count(path) is None and not delta_rs.optimize_and_vacuum(path)
-    assert tables.count("state") == 2
-    tables.optimize_and_vacuum("state")
-    assert sorted(row["store"] for row in tables.read_raw("state").collect()) == ["A", "C"]
+    assert tables.reader.count("state") == 2
+    tables.compactor.optimize_and_vacuum("state")
+    assert sorted(row["store"] for row in tables.reader.read_raw("state").collect()) == ["A", "C"]
 
 
 @pytest.mark.exhaustive
 def test_count_falls_back_to_spark_without_file_statistics(spark: SparkSession, tmp_path: Path) -> None:
     tables = Tables.create(spark, tmp_path / "lake")
     row = rows_of("state", [{"org": "o", "store": "A", "folder": "A:1"}], ["round"])
-    tables.append("state", row, 1)
+    tables.writer.append("state", row, 1)
     spark.conf.set("spark.databricks.delta.stats.collect", "false")
     try:
-        tables.save("state", tables.to_dataframe("state", row, 2), "append", {})
+        tables.writer.save("state", tables.writer.to_dataframe("state", row, 2), "append", {})
     finally:
         spark.conf.unset("spark.databricks.delta.stats.collect")
-    assert delta_rs.count(tmp_path / "lake" / "state") is None and tables.count("state") == 2
+    assert delta_rs.count(tmp_path / "lake" / "state") is None and tables.reader.count("state") == 2
 
 
 def added_and_removed(path: Path, *days: int) -> Path:
@@ -432,7 +439,7 @@ def test_lake_works_at_path_that_delta_rs_misreads(spark: SparkSession, tmp_path
         lake.store("A", "s", org="o")
         lake.round("2026-01-05T00:00:00Z")
         lake.maintain("2026-01-05T00:00:00Z")
-        assert not lake._context.tables.uses_delta_rs and lake._context.tables.snapshot().row.kind == "maintained"
+        assert not lake._context.tables.writer.appends_without_spark and lake._context.tables.snapshot().row.kind == "maintained"
         assert [line for line in lake.audit() if line["kind"] == "check" and line["rows"]] == []
 
 
@@ -441,8 +448,8 @@ def test_timestamps_beyond_nanosecond_range_are_read(spark: SparkSession, tmp_pa
     tables = Tables.create(spark, tmp_path / "lake")
     late = datetime(8000, 1, 1, tzinfo=UTC)
     row = rows_of("state", [{"org": "o", "store": "A", "folder": "A:1", "at": late}], ["round"])
-    tables.save("state", tables.to_dataframe("state", row, 1), "append", {})
-    result = tables.arrow("state")
+    tables.writer.save("state", tables.writer.to_dataframe("state", row, 1), "append", {})
+    result = tables.driver.arrow("state")
     assert result is not None and result["at"].to_pylist() == [late]
 
 
@@ -450,10 +457,10 @@ def test_timestamps_beyond_nanosecond_range_are_read(spark: SparkSession, tmp_pa
 def test_table_with_column_mapping_is_read_by_spark(spark: SparkSession, tmp_path: Path) -> None:
     tables = Tables.create(spark, tmp_path / "lake")
     row = rows_of("state", [{"org": "o", "store": "A", "folder": "A:1"}], ["round"])
-    tables.append("state", row, 1)
+    tables.writer.append("state", row, 1)
     properties = "'delta.minReaderVersion' = '2', 'delta.minWriterVersion' = '5', 'delta.columnMapping.mode' = 'name'"
     spark.sql(f"ALTER TABLE {tables.name('state')} SET TBLPROPERTIES ({properties})")
-    assert tables.arrow("state") is None and tables.read_raw("state").count() == 1
+    assert tables.driver.arrow("state") is None and tables.reader.read_raw("state").count() == 1
 
 
 @pytest.mark.data_loss
@@ -488,9 +495,9 @@ def test_spark_writes_if_hard_links_are_unsupported(spark: SparkSession, tmp_pat
     monkeypatch.setattr(hard_links, "_by_device", {})
     tables = Tables(spark, tmp_path)
     table_creation.create(tables, "links", timedelta(days=30))
-    tables.append("links", rows("links"))
+    tables.writer.append("links", rows("links"))
     assert ["Apache-Spark" in commit["engineInfo"] for commit in delta_rs.commits(tmp_path / "links", 2)] == [True, True]
-    assert tables.count("links") == 3 and not [*tmp_path.rglob("*.tmp")]
+    assert tables.reader.count("links") == 3 and not [*tmp_path.rglob("*.tmp")]
 
 
 COUNT_THREADS = """
@@ -527,10 +534,10 @@ def test_small_files_are_read_in_calling_thread(tmp_path: Path) -> None:
 def test_filter_can_use_columns_that_are_not_selected(tables: Tables, by_spark: bool, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(delta_rs, "IS_INSTALLED", not by_spark)
     rounds = [{"org": "o", "edit_id": name, "outcome": "refused", "at": AT, "reason": name[-1]} for name in ("ax", "by")]
-    tables.append("receipts", rows_of("receipts", rounds, ("round",)), 5 + by_spark)
+    tables.writer.append("receipts", rows_of("receipts", rounds, ("round",)), 5 + by_spark)
     monkeypatch.setattr(delta_rs, "IS_INSTALLED", True)
     keep = (pc.field("round") == 5 + by_spark) & (pc.field("reason") == "y") & (pc.field("at") >= pa.scalar(AT))
-    result = tables.arrow("receipts", keep=keep, columns=["edit_id"])
+    result = tables.driver.arrow("receipts", keep=keep, columns=["edit_id"])
     assert result is not None and result.to_pylist() == [{"edit_id": "by"}]
 
 
@@ -668,9 +675,9 @@ def test_sync_records_are_compacted_between_appends(spark, tmp_path, monkeypatch
     tables = Tables.create(spark, tmp_path / "lake")
     table_creation.add_tables(tables, [IMAP_MAPPING])
     monkeypatch.setattr(delta_rs, "IS_INSTALLED", has_delta_rs)
-    monkeypatch.setattr(table_io, "MAX_LEDGER_FILES", 1)
-    monkeypatch.setattr(table_io, "REMOTE_COMPACTION_ROUNDS", 3)
+    monkeypatch.setattr(local_compactor, "MAX_LEDGER_FILES", 1)
+    monkeypatch.setattr(spark_compactor, "REMOTE_COMPACTION_ROUNDS", 3)
     for uid in range(3):
-        tables.compact_before_append(IMAP_MAPPING)
-        tables.append(IMAP_MAPPING, rows_of(IMAP_MAPPING, [{"uid": uid}]))
-    assert (delta_rs.file_count(tables.local_dir / IMAP_MAPPING), tables.count(IMAP_MAPPING)) == (2, 3)
+        tables.compactor.compact_before_append(IMAP_MAPPING)
+        tables.writer.append(IMAP_MAPPING, rows_of(IMAP_MAPPING, [{"uid": uid}]))
+    assert (delta_rs.file_count(tables.location.path / IMAP_MAPPING), tables.reader.count(IMAP_MAPPING)) == (2, 3)

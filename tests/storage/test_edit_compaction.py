@@ -12,7 +12,9 @@ from pfspark.model.constants import Action
 from pfspark.model.edit_rows import edit_row
 from pfspark.spark.data.conversion import rows_of
 from pfspark.spark.session import open_session
-from pfspark.storage.delta import delta_log, delta_rs, delta_rs_cache, table_io
+from pfspark.storage.backends.local import compactor as local_compactor
+from pfspark.storage.backends.spark import compactor as spark_compactor
+from pfspark.storage.delta import delta_log, delta_rs, delta_rs_cache
 from pfspark.storage.recovery import file_repair
 from tests.support.processes import ROOT, python
 
@@ -38,7 +40,7 @@ def submit(lake, edit_ids):
 @pytest.fixture
 def tables(tmp_path, monkeypatch):
     """The tables of a lake to which a sync has submitted `POSTS`, with a compaction before each but the first."""
-    monkeypatch.setattr(table_io, "MAX_LEDGER_FILES", 1)
+    monkeypatch.setattr(local_compactor, "MAX_LEDGER_FILES", 1)
     with Lake.create(tmp_path / "lake") as lake:
         lake.apply(ORGANIZATION)
         submit(lake, POSTS)
@@ -50,22 +52,22 @@ def posts(edits):
 
 
 def test_compacted_edits_are_pending_once(tables):
-    assert delta_rs.file_count(tables.local_path("edits")) == 2
-    assert posts(tables.edits_between(0, tables.version("edits")).rows) == POSTS
+    assert delta_rs.file_count(tables.location.delta_rs_path("edits")) == 2
+    assert posts(tables.reader.edits_between(0, tables.log.version("edits")).rows) == POSTS
 
 
 def test_repair_of_a_compaction_doubles_no_edit(tables):
-    log = delta_log.Log(tables.local_path("edits"))
+    log = delta_log.Log(tables.location.delta_rs_path("edits"))
     first = min(version for version in log.commits if log.commit(version).info["operation"] == "OPTIMIZE")
     (log.table / delta_log.commit_name(first)).write_bytes(b"")
-    file_repair.apply(tables.local_dir, file_repair.plan(tables.local_dir))
+    file_repair.apply(tables.location.path, file_repair.plan(tables.location.path))
     delta_rs_cache._cache.clear()  # a cached table has read the commit before its damage
-    assert posts(tables.arrow("edits")) == POSTS
+    assert posts(tables.driver.arrow("edits")) == POSTS
 
 
 def ingest_in_catalog(schema):
     """Return the number of compactions, and the posts that have a receipt. The second half is ingested by a new `Lake`."""
-    table_io.REMOTE_COMPACTION_ROUNDS, spark = 2, open_session()
+    spark_compactor.REMOTE_COMPACTION_ROUNDS, spark = 2, open_session()
     with Lake.create(schema, spark) as lake:
         lake.apply(ORGANIZATION)
         submit(lake, POSTS[:2])

@@ -15,8 +15,8 @@ from pyspark.sql import SparkSession
 
 from pfspark.errors import LakeError, OtherWriterError
 from pfspark.lake import Lake
-from pfspark.storage.rounds import round_commit
 from pfspark.storage.rounds.ledger import FORMAT
+from pfspark.storage.sidecars import writer_lock
 from tests.support.lakes import (
     DAY,
     CommitPoint,
@@ -144,7 +144,7 @@ def overtaking(other: Lake, at: str) -> Callable[[], None]:
 
     def overtake() -> None:
         with pytest.MonkeyPatch.context() as patch, other:
-            patch.setattr(round_commit, "try_lock", lambda *_: True)
+            patch.setattr(writer_lock, "try_lock", lambda *_: True)
             assert other.round(at).round
 
     return overtake

@@ -89,16 +89,18 @@ def test_column_of_later_format_is_added_on_next_append(
     recorded = {row.round: row.facts["receipts"] for row in tables.snapshot().rounds() if "receipts" in row.facts}
     monkeypatch.setattr(delta_rs, "IS_INSTALLED", use_delta_rs)
     receipt = {"org": "main", "store": "PFS1", "message_id": "m", "outcome": "applied", "counts": {"carried": 2, "new": 1}}
-    assert tables.read_raw("receipts").columns[-1] == "counts"
-    tables.append("receipts", rows_of("receipts", [receipt, {**receipt, "store": "PFS2", "counts": None}]).drop(["round"]), 10)
+    assert tables.reader.read_raw("receipts").columns[-1] == "counts"
+    tables.writer.append(
+        "receipts", rows_of("receipts", [receipt, {**receipt, "store": "PFS2", "counts": None}]).drop(["round"]), 10
+    )
     for native_reads in (True, False):
         monkeypatch.setattr(delta_rs, "IS_INSTALLED", native_reads)
-        rows = tables.read_raw("receipts").toArrow() if not native_reads else tables.arrow("receipts")
+        rows = tables.reader.read_raw("receipts").toArrow() if not native_reads else tables.driver.arrow("receipts")
         assert rows is not None
         counts = Counter((row["round"] == 10, str(row["counts"])) for row in rows.to_pylist())
         assert counts == {(False, "None"): 14, (True, str(receipt["counts"])): 1, (True, "None"): 1}
         assert {number: digest for number, digest in digests_by_round("receipts", [rows]).items() if number < 10} == recorded
-        assert tables.read_raw("receipts", before).columns[-1] == "counts"
+        assert tables.reader.read_raw("receipts", before).columns[-1] == "counts"
 
 
 @pytest.mark.data_loss
@@ -183,7 +185,7 @@ def test_each_round_is_verified_by_its_format(spark: SparkSession, tmp_path: Pat
         last = snapshot.row.round
         forged = [("changes", 3, 1), ("changes", last, 1), ("hierarchy", last - 1 if format == 3 else 3, 1)]
         for name, number, _ in forged:
-            lake._context.tables.append(name, rows_of(name, [{"org": "main"}], ["round"]), number)
+            lake._context.tables.writer.append(name, rows_of(name, [{"org": "main"}], ["round"]), number)
         assert mismatches(snapshot, Evaluator(spark)) == forged
 
 
@@ -233,7 +235,7 @@ def test_older_rounds_pass_the_audit_after_each_kind_of_maintenance(spark: Spark
         lake.backup(tmp_path / "files")
         lake.run(until=f"{DAY}00:45:00Z")
         lake.restore("PFS1", last, now=f"{DAY}00:50:00Z")
-        tables.append("changes", rows_of("changes", [{"org": "main"}], ["round"]), 3)
+        tables.writer.append("changes", rows_of("changes", [{"org": "main"}], ["round"]), 3)
         assert "facts" in failed_checks(lake)
         apply_repairs(lake._context, plan_repairs(lake._context))
         lake.maintain(f"{DAY}00:55:00Z")

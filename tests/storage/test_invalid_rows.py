@@ -69,7 +69,7 @@ def test_rows_with_null_keys_are_ignored(spark: SparkSession, tmp_path: Path) ->
             "links": [{**LINK, "org": "main", "to_site": None}, {**LINK, "org": None}],
         }
         for name, records in rows.items():
-            lake._context.tables.append(name, rows_of(name, records))
+            lake._context.tables.writer.append(name, rows_of(name, records))
         assert lake.organizations == ["main", "no start"] and lake.stores_by_name() == [("main", "PFS1")]
         lake.run(until=timedelta(hours=1))
         assert [line["org"] for line in lake.lines("state")] == ["main"]
@@ -112,14 +112,14 @@ def test_invalid_rows_do_not_block_valid_edits(spark: SparkSession, tmp_path: Pa
             {**edit, "edit_id": None, "action": "post"},
             {**edit, "org": None, "edit_id": "nobody", "action": "post"},
         ]
-        tables.append("edits", rows_of("edits", poison))
+        tables.writer.append("edits", rows_of("edits", poison))
         late = rows_of("edits", [{**edit, "edit_id": "late", "action": "post"}])
         frame = local_frame(spark, late, schema_of("edits"))
         frame.selectExpr(
             *("timestamp_micros(569000000000000000) as at" if name == "at" else name for name in frame.columns)
         ).write.format("delta").mode("append").save(f"{tables.where}/edits")
         broken = {**ORGANIZATION, "org": "broken", "options": "{", "at": datetime.now(UTC)}
-        tables.append("organizations", rows_of("organizations", [broken]))
+        tables.writer.append("organizations", rows_of("organizations", [broken]))
         records = list(lake.said(lake.round(f"{DAY}00:05:00Z")))
         refused = {line["edit"]: line["reason"] for line in records if line["kind"] == "refused"}
         assert refused == dict.fromkeys(("hours", "limit", "no time", "no action", "no folder", "late"), "bad_value")
@@ -132,7 +132,7 @@ def test_invalid_rows_do_not_block_valid_edits(spark: SparkSession, tmp_path: Pa
         posts = [
             {**edit, "folder": "PFS1:1", "action": "post", "edit_id": each, "at": at} for each, at in (("no", None), ("at", NOW))
         ]
-        tables.append("edits", rows_of("edits", posts))
+        tables.writer.append("edits", rows_of("edits", posts))
         waiting = [line["item"] for line in lake.why_lines(org="main", store="PFS1") if line["cause"] == "not_taken_in"]
         assert waiting == ["@at", "@no"]  # an edit without a time is reported as pending too
         assert lake.unfit.keys() == {"broken"} and not lake.status()["converged"]

@@ -32,13 +32,13 @@ def tables(tmp_path):
 
 
 def append(tables, number):
-    tables.append("replicas", rows_of("replicas", [{"org": "main"}], ["round"]), number)
+    tables.writer.append("replicas", rows_of("replicas", [{"org": "main"}], ["round"]), number)
 
 
 def commit(tables, writer, **fields):
     """Commit a round that appends one row, and return its number."""
     append(tables, number := writer.last.round + 1)
-    versions = {**writer.last.versions, "replicas": tables.version("replicas")}
+    versions = {**writer.last.versions, "replicas": tables.log.version("replicas")}
     fields = {"kind": "played", "turns": {"main": MONDAY}, "restored": (), **fields}
     return writer.record(replace(writer.last, round=number, versions=versions, facts={"replicas": "digest"}, **fields)).round
 
@@ -66,7 +66,7 @@ def test_consecutive_abandoned_rounds_share_an_entry():
 @pytest.mark.data_loss
 def test_uncommitted_rows_stay_invisible_whenever_they_are_written(tables):
     """Writers are killed, wake up long after they were superseded, or are of a release that copies the summary unchanged."""
-    rng, opened, committed, peer = random.Random(1), [], [], open_peer(no_spark, tables.address)
+    rng, opened, committed, peer = random.Random(1), [], [], open_peer(no_spark, tables.location.address)
     for _ in range(24):
         with tables.writing() as writer, pytest.MonkeyPatch.context() as patch:
             if rng.random() < 0.25:
@@ -77,7 +77,7 @@ def test_uncommitted_rows_stay_invisible_whenever_they_are_written(tables):
                     append(tables, rng.choice(opened))
                 if rng.random() < 0.3:
                     for name in ("replicas", LEDGER):
-                        delta_rs.compact(tables.local_dir / name)
+                        delta_rs.compact(tables.location.path / name)
                 org, at = rng.choice("ab"), MONDAY + timedelta(hours=rng.randrange(99))
                 restore = {"kind": "restored", "restored": (RestoredStore(org, "PFS1", 1),)} if rng.random() < 0.2 else {}
                 committed.append(commit(tables, writer, turns={org: at}, **restore))
@@ -86,7 +86,7 @@ def test_uncommitted_rows_stay_invisible_whenever_they_are_written(tables):
         for snapshot in (tables.snapshot(), peer.snapshot(), tables.snapshot(rng.choice(opened + committed))):
             assert visible_rounds(snapshot) == [each for each in committed if each <= snapshot.row.round]
             assert replace(snapshot.summary, lake="", abandoned=None) == ledger_scans.summarize(tables, snapshot.row.round)
-    assert tables.count("replicas") > len(committed) + 5 and tables.snapshot().restores
+    assert tables.reader.count("replicas") > len(committed) + 5 and tables.snapshot().restores
 
 
 def test_ordinary_rounds_and_polls_read_no_earlier_row(tables, monkeypatch):
@@ -96,11 +96,14 @@ def test_ordinary_rounds_and_polls_read_no_earlier_row(tables, monkeypatch):
     for _ in range(3):
         with tables.writing() as writer:
             writer.open()
-            delta_rs.compact(tables.local_dir / "replicas")
-            earlier_files = delta_rs.paths(tables.local_dir / LEDGER)
+            delta_rs.compact(tables.location.path / "replicas")
+            earlier_files = delta_rs.paths(tables.location.path / LEDGER)
             commit(tables, writer)
     for file in earlier_files:
         file.write_bytes(b"unreadable")
-    for snapshot in (Tables(no_spark, tables.address).snapshot(), open_peer(no_spark, tables.address).snapshot()):
+    for snapshot in (
+        Tables(no_spark, tables.location.address).snapshot(),
+        open_peer(no_spark, tables.location.address).snapshot(),
+    ):
         assert visible_rounds(snapshot) == [3, 5, 7] and snapshot.uncommitted_rounds == frozenset()
         assert ledger_digests(snapshot, [1]) == {1: first}

@@ -87,9 +87,9 @@ def test_init_refuses_lake_with_data_but_no_ledger(
 @pytest.mark.integration
 def test_directory_may_be_named_like_a_schema(spark: SparkSession, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
-    assert Tables(spark, "mail.lake").local_dir == tmp_path / "mail.lake"
+    assert Tables(spark, "mail.lake").location.path == tmp_path / "mail.lake"
     for name in ("spark_catalog.lake", "Spark_Catalog.lake"):  # catalog names are case-insensitive
-        assert Tables(spark, name).local_dir is None
+        assert Tables(spark, name).location.path is None
 
 
 @pytest.mark.integration
@@ -130,19 +130,19 @@ def test_unreachable_file_system_is_not_reported_as_damage(spark: SparkSession) 
 def test_python_and_spark_resolve_location_identically(spark: SparkSession, tmp_path: Path) -> None:
     """This also holds when the default file system is remote."""
     for name in (f"file:{tmp_path}/a", f"file://{tmp_path}/a/", f"{tmp_path}/a"):
-        assert Tables(spark, name).local_dir == tmp_path / "a"
+        assert Tables(spark, name).location.path == tmp_path / "a"
     hadoop = spark._jsc.hadoopConfiguration()
     before = hadoop.get("fs.defaultFS")
     hadoop.set("fs.defaultFS", "hdfs://nowhere.invalid:8020")
     try:
-        assert Tables(spark, f"{tmp_path}/a").local_dir is None
+        assert Tables(spark, f"{tmp_path}/a").location.path is None
         local = Tables(spark, f"file:{tmp_path}/a")
         table_creation.create(local, "agenda", timedelta(days=30))
-        assert local.read_raw("agenda").count() == 0
+        assert local.reader.read_raw("agenda").count() == 0
     finally:
         hadoop.set("fs.defaultFS", before)
     assert (tmp_path / "a" / "agenda" / "_delta_log" / f"{0:020}.json").is_file()
-    assert local.version("agenda") == 0
+    assert local.log.version("agenda") == 0
 
 
 @pytest.mark.integration
@@ -178,9 +178,9 @@ def test_failed_append_leaves_no_files(copy_new_lake: Callable[[str], Path], spa
         free_blocks = os.statvfs(disk).f_bavail
         before = sorted((disk / "lake").rglob("*"))
         bodies = ({"hash": str(nth), "body": os.urandom(2**20), "size": 2**20} for nth in range(16))
-        parts = lake._context.tables.to_dataframe("content", rows_of("content", bodies), None).repartition(4)
+        parts = lake._context.tables.writer.to_dataframe("content", rows_of("content", bodies), None).repartition(4)
         with pytest.raises(LakeError, match=r"No space left on device.*Removed .* MB of partial output\. Free more than that"):
-            lake._context.tables.append("content", parts)
+            lake._context.tables.writer.append("content", parts)
         assert sorted((disk / "lake").rglob("*")) in (before, [*before[:1], disk / "lake" / APPEND_LOCK, *before[1:]])
         assert os.statvfs(disk).f_bavail >= free_blocks - 2
         lake.post("PFS1", "/Sales", b"small", name="small")

@@ -14,7 +14,10 @@ from pfspark.errors import UsageError
 from pfspark.lake import Lake
 from pfspark.model.schemas import TABLES
 from pfspark.spark.data.conversion import rows_of
-from pfspark.storage.delta import delta_rs, table_io
+from pfspark.storage.backends.local import compactor as local_compactor
+from pfspark.storage.backends.local import settings as local_settings
+from pfspark.storage.backends.table_rows import conform
+from pfspark.storage.delta import delta_rs
 from pfspark.storage.delta.delta_log import Log
 from pfspark.storage.recovery import durability
 from pfspark.storage.sidecars.sidecar_files import DAMAGED
@@ -78,7 +81,7 @@ def record_images(root, command, *, at_every_sync):
 )
 def test_power_failure_at_every_commit(command, at_every_sync, copy_busy_lake, spark, tmp_path, monkeypatch):
     """Unless the power fails at every sync, the commits take turns with the kinds of loss other than "cut short"."""
-    monkeypatch.setattr(table_io, "MAX_LEDGER_FILES", 3)  # a round compacts the tables first
+    monkeypatch.setattr(local_compactor, "MAX_LEDGER_FILES", 3)  # a round compacts the tables first
     root = copy_busy_lake("lake")
     with Lake.open(root, spark) as lake:
         before = committed_rows(lake._context.tables)
@@ -130,25 +133,25 @@ def body(text):
 @pytest.mark.parametrize("writer", ["delta-rs", "Spark"])
 def test_incomplete_checkpoint_and_checksums_are_set_aside(writer, spark, tmp_path):
     tables = Tables.create(spark, tmp_path / "lake")
-    tables.set_properties("content", {"delta.checkpointInterval": "1"})
-    tables.append("content", body("old"))
-    new = body("new") if writer == "delta-rs" else tables.to_dataframe("content", body("new"), None)
-    images, last = record_images(tmp_path / "lake", lambda: tables.append("content", new), at_every_sync=True)
+    tables.settings.update("content", {"delta.checkpointInterval": "1"})
+    tables.writer.append("content", body("old"))
+    new = body("new") if writer == "delta-rs" else tables.writer.to_dataframe("content", body("new"), None)
+    images, last = record_images(tmp_path / "lake", lambda: tables.writer.append("content", new), at_every_sync=True)
     for nth, image in enumerate([*images, last]):
         for name, loss in LOSSES.items():
             opened = Tables.open(spark, image(tmp_path / f"{nth} {name}", loss))
-            opened.append("content", body("next"))
-            found = {*opened.arrow("content")["hash"].to_pylist()}
+            opened.writer.append("content", body("next"))
+            found = {*opened.driver.arrow("content")["hash"].to_pylist()}
             assert {"old", "next", *["new"] * (image is last)} <= found <= {"old", "new", "next"}
             if writer == "Spark" and name == "cut short" and nth in (1, len(images) - 3):
-                assert {row["hash"] for row in opened.read_raw("content").collect()} == found
+                assert {row["hash"] for row in opened.reader.read_raw("content").collect()} == found
 
 
 @pytest.mark.data_loss
 def test_commit_of_a_killed_process_is_synced_before_a_round_pins_it(spark, tmp_path):
     tables = Tables.create(spark, tmp_path / "lake")
     disk = Disk(tmp_path / "lake")
-    delta_rs.append(tmp_path / "lake" / "content", tables.conform("content", body("unsynced"), None), None)
+    delta_rs.append(tmp_path / "lake" / "content", conform("content", body("unsynced"), None), None)
     with disk.watching(lambda path: None), tables.writing() as writer:
         writer.open()
     assert Tables.open(spark, disk.image()(tmp_path / "after", LOSSES["emptied"])).count("content") == 1
@@ -167,8 +170,8 @@ def test_acknowledged_post_survives_on_ext4(setting, new_lake_path, spark, tmp_p
     with ext4(image) as disk:
         tables = Tables.open(spark, disk.path / "lake")
         assert tables.damaged_files() == []
-        assert ("acknowledged" in tables.arrow("edits")["name"].to_pylist()) == (setting == "on")
-        assert (b"acknowledged" in tables.arrow("content")["body"].to_pylist()) == (setting == "on")
+        assert ("acknowledged" in tables.driver.arrow("edits")["name"].to_pylist()) == (setting == "on")
+        assert (b"acknowledged" in tables.driver.arrow("content")["body"].to_pylist()) == (setting == "on")
 
 
 @pytest.mark.usefixtures("as_shipped")
@@ -199,8 +202,8 @@ def test_setting_is_validated_before_a_write(spark, tmp_path, monkeypatch):
     tables = Tables.create(spark, tmp_path / "lake")
     monkeypatch.setenv(durability.VARIABLE, "maybe")
     with pytest.raises(UsageError, match=r"Invalid PFSPARK_FSYNC value 'maybe'\. Use on or off"):
-        tables.append("content", body("new"))
-    assert tables.count("content") == 0
+        tables.writer.append("content", body("new"))
+    assert tables.reader.count("content") == 0
 
 
 def backdate(*paths, days):
@@ -214,7 +217,7 @@ def test_only_maintenance_cleans_the_logs_and_keeps_pinned_versions(gap_lake_pat
     """The lake is from an earlier release, whose tables let Delta clean the log."""
     with Lake.open(gap_lake_path, spark) as lake:
         tables, log = lake._context.tables, gap_lake_path / "edits" / "_delta_log"
-        tables.set_properties("edits", {"delta.checkpointInterval": "1"})
+        tables.settings.update("edits", {"delta.checkpointInterval": "1"})
         lake.post("PFS1", "/Sales", b"ingested", at=lake.answers().at["main"])
         lake.round(lake.answers().at["main"] + timedelta(minutes=15))
         pinned = tables.snapshot().row.versions["edits"]
@@ -231,5 +234,5 @@ def test_only_maintenance_cleans_the_logs_and_keeps_pinned_versions(gap_lake_pat
         assert [path.exists() for path in staging] == [False, False, True]
         assert lake.status()["edits"] == 1
     for name in TABLES:
-        assert durability.synced_version(gap_lake_path / name) == tables.version(name)
-        assert tables.properties(name)[table_io.LOG_CLEANUP] == "false"
+        assert durability.synced_version(gap_lake_path / name) == tables.log.version(name)
+        assert tables.log.properties(name)[local_settings.LOG_CLEANUP] == "false"

@@ -61,7 +61,7 @@ def test_reads_of_an_unchanged_table_list_no_directory(lake):
     count = (tables := without_spark(lake)).count("content")
     with opened_paths(lake) as opened:
         tables.snapshot().version("content")
-        assert (tables.version("content"), tables.count("content")) == (LAST, count)
+        assert (tables.log.version("content"), tables.reader.count("content")) == (LAST, count)
         assert FollowedLog(MountedFiles(str(lake)), "content").at(299).number == 299
     assert not any(path.is_dir() for path in opened)
 
@@ -71,7 +71,7 @@ def test_only_delta_rs_lists_a_long_log_for_a_write(lake, monkeypatch):
     monkeypatch.setattr(os, "listdir", lambda path: listed.add(path) or listdir(path))
     with (tables := without_spark(lake)).writing() as writer:
         writer.open()
-        tables.append("content", body("new"))
+        tables.writer.append("content", body("new"))
     assert not any(path.is_relative_to(lake / name) for path in listed for name in AGED)
 
 
@@ -115,21 +115,25 @@ def test_version_in_a_gap_is_not_used_again(lake):
     for version in (LAST + 1, LAST + 2):
         (lake / "content" / commit_name(version)).unlink()
     with pytest.raises(DamageError, match=f"{LAST + 1}.json"):
-        tables.append("content", body("d"))
+        tables.writer.append("content", body("d"))
 
 
 @pytest.mark.data_loss
 def test_logs_are_cleaned_while_a_writer_commits(lake):
     tables, other = without_spark(lake), without_spark(lake)
-    count, snapshot = tables.count("content"), other.snapshot()
+    count, snapshot = tables.reader.count("content"), other.snapshot()
     with tables.writing() as writer, ThreadPoolExecutor() as threads:
         cleanups = [threads.submit(cleanup.clean_logs, snapshot, ()) for _ in range(2)]
         for text in "abc":
-            tables.append("content", body(text))
+            tables.writer.append("content", body(text))
             writer.open()
         assert [each.result() for each in cleanups] == [None, None]
     assert [min(Log(lake / name).commits) for name in AGED] == [100, 100]
-    assert (tables.count("content"), tables.damaged_files(), tables.last_round()) == (count + 3, [], snapshot.row.round + 3)
+    assert (tables.reader.count("content"), tables.damaged_files(), tables.last_round()) == (
+        count + 3,
+        [],
+        snapshot.row.round + 3,
+    )
 
 
 def test_new_checkpoint_does_not_replace_commits_that_a_reader_may_be_replaying(lake):
@@ -143,7 +147,7 @@ def test_repeated_backup_examines_only_new_and_current_files(lake, tmp_path, mon
     """It completes a file that it had copied too early, although only the history still needs that file."""
     monkeypatch.setenv(durability.VARIABLE, "off")
     backup(tables := without_spark(lake), target := tmp_path / "backup")
-    tables.append("content", body("late"))
+    tables.writer.append("content", body("late"))
     [late] = Log(lake / "content").commit(LAST + 1).added
     (target / "content" / late).write_bytes(b"PAR1")
     delta_rs.compact(lake / "content")
@@ -164,7 +168,7 @@ def test_backup_that_is_older_than_the_history_catches_up(tmp_path, monkeypatch)
     cleanup.clean_logs(tables.snapshot(), ())
     backup(tables, target)
     assert Log(target / "content").commits == {*range(100, 214)}
-    assert without_spark(target).count("content") == tables.count("content")
+    assert without_spark(target).count("content") == tables.reader.count("content")
 
 
 def test_failed_first_backup_mentions_no_earlier_one(lake, tmp_path):
@@ -182,16 +186,16 @@ def test_history_can_be_shortened(lake):
             table_creation.set_history(tables, unsafe)
     for _ in range(2):
         table_creation.set_history(tables, timedelta(days=7))
-        assert tables.version("content") == LAST + 1
-    assert table_creation.UNLIMITED.items() <= tables.properties("edits").items()
+        assert tables.log.version("content") == LAST + 1
+    assert table_creation.UNLIMITED.items() <= tables.log.properties("edits").items()
     table_creation.reset_retention(tables, "edits")
     assert retentions(tables, *TABLES, MICRO_BATCHES) == {"interval 168 hours"}
     assert retentions(tables, IMAP_MAPPING) == {"interval 48 hours"}
-    count = tables.count("content")
-    tables.optimize_and_vacuum("content")
+    count = tables.reader.count("content")
+    tables.compactor.optimize_and_vacuum("content")
     cleanup.clean_logs(tables.snapshot(), [IMAP_MAPPING])
     assert min(Log(lake / "content").commits) == 200 and len([*lake.glob("content/*.parquet")]) < 70
-    assert (tables.count("content"), tables.damaged_files()) == (count, [])
+    assert (tables.reader.count("content"), tables.damaged_files()) == (count, [])
 
 
 @pytest.mark.data_loss
@@ -199,14 +203,14 @@ def test_sync_records_of_an_earlier_release_lose_only_their_history(lake, tmp_pa
     """The previous backup is older than the history that remains."""
     monkeypatch.setenv(durability.VARIABLE, "off")
     table_creation.add_tables(tables := without_spark(lake), [IMAP_MAPPING])
-    tables.set_properties(IMAP_MAPPING, table_creation.retention(tables))
-    tables.append(IMAP_MAPPING, rows_of(IMAP_MAPPING, [{"id": "old"}]))
+    tables.settings.update(IMAP_MAPPING, table_creation.retention(tables))
+    tables.writer.append(IMAP_MAPPING, rows_of(IMAP_MAPPING, [{"id": "old"}]))
     backup(tables, target := tmp_path / "backup")
     add_saves(lake, 310, 9, (IMAP_MAPPING,))
-    tables.append(IMAP_MAPPING, rows_of(IMAP_MAPPING, [{"id": "new"}]))
+    tables.writer.append(IMAP_MAPPING, rows_of(IMAP_MAPPING, [{"id": "new"}]))
     for _ in range(2):
         table_creation.shorten_mapping_history(tables)
-    tables.optimize_and_vacuum(IMAP_MAPPING, optimize=False)
+    tables.compactor.optimize_and_vacuum(IMAP_MAPPING, optimize=False)
     cleanup.clean_logs(tables.snapshot(), [IMAP_MAPPING])
     log = Log(lake / IMAP_MAPPING)
     assert min(log.commits) == 200
@@ -214,7 +218,10 @@ def test_sync_records_of_an_earlier_release_lose_only_their_history(lake, tmp_pa
     assert len([*lake.glob(f"{IMAP_MAPPING}/*.parquet")]) < 120
     backup(tables, target)
     for each in (tables, without_spark(target)):
-        assert (sorted(each.arrow(IMAP_MAPPING)["id"].to_pylist()), each.damaged_log_files(IMAP_MAPPING)) == (["new", "old"], [])
+        assert (sorted(each.driver.arrow(IMAP_MAPPING)["id"].to_pylist()), each.log_checks.damaged_files(IMAP_MAPPING)) == (
+            ["new", "old"],
+            [],
+        )
 
 
 @pytest.mark.exhaustive

@@ -20,11 +20,12 @@ from pfspark.spark.data.conversion import rows_of, schema_of
 from pfspark.spark.data.relation import Relation
 from pfspark.spark.execution.evaluator import Evaluator
 from pfspark.spark.runtime import file_systems
-from pfspark.storage import scratch
+from pfspark.storage.backends.spark.writer import SparkWriter
 from pfspark.storage.delta import delta_rs
 from pfspark.storage.rounds.digests import table_digests
 from pfspark.storage.rounds.ledger import ROUND_TABLES
 from pfspark.storage.rounds.round_writer import append_round
+from pfspark.storage.sidecars.sidecar_files import SCRATCH_PREFIX
 from pfspark.storage.tables import Tables
 from tests.support.lakes import failed_checks, registered
 from tests.support.selection import only
@@ -50,9 +51,11 @@ def test_digest_covers_the_appended_rows_and_their_round(new_lake_path: Path, sp
     tables, evaluator = Tables.open(spark, shutil.copytree(new_lake_path, tmp_path / "lake")), Evaluator(spark)
     appended = append_round(tables, evaluator, 3, {"changes": changes(2, 3)})
     assert appended.counts == {"changes": 2}
-    assert appended.digests == table_digests(evaluator, {"changes": Relation.lazy(tables.read_raw("changes").repartition(2))})
+    assert appended.digests == table_digests(
+        evaluator, {"changes": Relation.lazy(tables.reader.read_raw("changes").repartition(2))}
+    )
     assert append_round(tables, evaluator, 4, {"changes": changes(2, 3)}).digests != appended.digests
-    found = tables.arrow("changes")
+    found = tables.driver.arrow("changes")
     assert found is not None
     assert sorted(zip(*(found[name].to_pylist() for name in ("round", "cn")), strict=True)) == [(3, 2), (3, 3), (4, 2), (4, 3)]
 
@@ -103,27 +106,27 @@ def test_large_outputs_are_appended_from_executors(
     modes = {"files": lambda: None, "tables": as_on_serverless}
     appends: list[tuple[str, str, int]] = []
     scratch_tables: dict[str, set[str]] = {}
-    frame_of = Tables.to_dataframe
+    frame_of = SparkWriter.to_dataframe
 
-    def watched(tables: Tables, name: str, rows: pa.Table | DataFrame, round: int | None) -> DataFrame:
+    def watched(writer: SparkWriter, name: str, rows: pa.Table | DataFrame, round: int | None) -> DataFrame:
         is_distributed = isinstance(rows, DataFrame)
         if name in ROUND_TABLES:
             appends.append((name, "there" if is_distributed else "here", rows.count() if is_distributed else rows.num_rows))
-            scratch_tables[mode].update(tables.list_tables(scratch.PREFIX))
-        return frame_of(tables, name, rows, round)
+            scratch_tables[mode].update(writer._location.list_tables(SCRATCH_PREFIX))
+        return frame_of(writer, name, rows, round)
 
-    monkeypatch.setattr(Tables, "to_dataframe", watched)
+    monkeypatch.setattr(SparkWriter, "to_dataframe", watched)
     monkeypatch.setenv(limits.CACHE_VARIABLE, str(MANY - 1))
     with Lake.open(SCHEMA, spark) as lake:
         for nth, mode in enumerate(storage):
             modes[mode]()
             scratch_tables[mode] = set()
             at = MONDAY + timedelta(minutes=1 + 5 * nth)
-            lake._context.tables.append("edits", posts(folder_edit_id, nth, at))
+            lake._context.tables.writer.append("edits", posts(folder_edit_id, nth, at))
             assert lake.round(now=at).counts["changes"] >= SENT
             gc.collect()
             lake.close()
-            assert lake._context.tables.list_tables(scratch.PREFIX) == []
+            assert lake._context.tables.location.list_tables(SCRATCH_PREFIX) == []
     monkeypatch.undo()
     with Lake.open(tmp_path / "lake", spark) as lake:
         assert failed_checks(lake) == set()

@@ -61,11 +61,11 @@ def test_staleness_limit_must_be_zero(value, is_valid):
 def test_settings_that_drop_rows_are_refused(idle_lake_path, spark):
     with Lake.open(idle_lake_path, spark) as lake:
         tables, last = lake._context.tables, lake._context.tables.last_round()
-        rows = tables.read_raw("edits")
-        writes = (lambda: tables.append("edits", rows), lambda: tables.delete("edits", "true"))
+        rows = tables.reader.read_raw("edits")
+        writes = (lambda: tables.writer.append("edits", rows), lambda: tables.writer.delete("edits", "true"))
         assert_refused(spark, TRANSACTION, *writes)
         lake._context.state(last)  # a cached state plans no new read
-        reads = (lambda: lake.items("PFS1", "/Sales", as_of=last), lambda: tables.read_raw("changes"))
+        reads = (lambda: lake.items("PFS1", "/Sales", as_of=last), lambda: tables.reader.read_raw("changes"))
         for settings in (
             IGNORE_MISSING,
             {"spark.sql.files.ignoreCorruptFiles": "TRUE"},
@@ -73,7 +73,7 @@ def test_settings_that_drop_rows_are_refused(idle_lake_path, spark):
             {"spark.sql.parquet.outputTimestampType": "TIMESTAMP_MILLIS"},
             {"spark.sql.parser.escapedStringLiterals": "true"},
         ):
-            assert_refused(spark, settings, *reads, *writes, lambda: tables.restore_version("edits", 0))
+            assert_refused(spark, settings, *reads, *writes, lambda: tables.writer.restore_version("edits", 0))
 
 
 CLIENT = """
@@ -113,10 +113,10 @@ def test_catalog_lake_stores_or_refuses_through_connect(idle_lake_path, spark, s
 def test_options_override_the_session(idle_lake_path, spark):
     tables = Tables.open(spark, idle_lake_path)
     with configured(spark, HARMLESS):
-        tables.delete("changes", "true")
+        tables.writer.delete("changes", "true")
         assert damage.lost_ledger_commit(idle_lake_path, tables.snapshot().row) is None  # the commit's userMetadata is no round
-        tables.save("edits", tables.read_raw("edits").limit(0), "overwrite", {})
-    assert tables.count("edits") == 0
+        tables.writer.save("edits", tables.reader.read_raw("edits").limit(0), "overwrite", {})
+    assert tables.reader.count("edits") == 0
 
     scratch = spill.keep(spark.range(3)).frame
     for file in scratch.inputFiles():

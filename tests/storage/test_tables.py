@@ -56,8 +56,8 @@ def commit_round(writer: LedgerWriter, tables: Tables, store: str, now: datetime
     """Commit a round that writes one row."""
     assert writer.last
     number = writer.last.round + 1
-    tables.append("replicas", replica_row(store), number)
-    versions = {**writer.last.versions, **tables.versions(name for name in TABLES if name != "rounds")}
+    tables.writer.append("replicas", replica_row(store), number)
+    versions = {**writer.last.versions, **tables.log.versions(name for name in TABLES if name != "rounds")}
     row = LedgerRow(
         round=number, kind="played", writer=writer.name, turns={"main": now}, began=now, ended=now,
         versions=versions, cursors={"edits": versions["edits"]},
@@ -75,8 +75,8 @@ def lake(spark: SparkSession, tmp_path_factory: pytest.TempPathFactory) -> Table
     with tables.writing() as writer:
         writer.open()
         commit_round(writer, tables, "PFS1", MONDAY)
-        tables.append("replicas", replica_row("PFS2"), 4)
-    tables.append("edits", edit("a"))
+        tables.writer.append("replicas", replica_row("PFS2"), 4)
+    tables.writer.append("edits", edit("a"))
     with tables.writing() as writer:
         writer.open()
         commit_round(writer, tables, "PFS3", MONDAY + timedelta(hours=1))
@@ -89,7 +89,7 @@ def test_uncommitted_rows_are_excluded_by_list_and_by_join(
     lake: Tables, monkeypatch: pytest.MonkeyPatch, max_in_list: int
 ) -> None:
     monkeypatch.setattr(snapshot, "MAX_IN_LIST", max_in_list)
-    stored = lake.read_raw("replicas")
+    stored = lake.reader.read_raw("replicas")
     assert {row["store"] for row in stored.collect()} == {"PFS1", "PFS2", "PFS3"}
     valid = lake.snapshot()._exclude_uncommitted(stored)
     assert sorted(row["store"] for row in valid.collect()) == ["PFS1", "PFS3"] and valid.columns == stored.columns
@@ -124,7 +124,7 @@ def test_expired_pinned_version_is_read_after_an_interrupted_round(
     long_ago = (datetime.now(UTC) - timedelta(days=40)).timestamp()
     for commit in tmp_path.glob("lake/[rs]*/_delta_log/*.json"):
         os.utime(commit, (long_ago, long_ago))
-    tables.append("replicas", replica_row("PFS2"), 4)
+    tables.writer.append("replicas", replica_row("PFS2"), 4)
     for name in ("replicas", "stores"):  # Databricks makes such commits by itself
         spark.sql(f"ALTER TABLE {tables.name(name)} ALTER COLUMN store COMMENT 'a new comment'")
     spark.sql(f"ALTER TABLE {tables.name('stores')} CLUSTER BY (store)")
@@ -133,10 +133,10 @@ def test_expired_pinned_version_is_read_after_an_interrupted_round(
     spark.conf.unset(setting)
     try:
         with pytest.raises(PySparkException, match="Cannot time travel beyond"):
-            tables.read_raw("replicas", pinned)
+            tables.reader.read_raw("replicas", pinned)
         assert stores(tables) == {"PFS1"}
         with pytest.raises(PySparkException, match="Cannot time travel beyond"):
-            tables.read_raw("stores", 0)
+            tables.reader.read_raw("stores", 0)
         monkeypatch.setattr(Snapshot, "read_if_small", lambda *_: None)
         assert tables.read("stores", 3).count() == 0
     finally:
@@ -146,18 +146,18 @@ def test_expired_pinned_version_is_read_after_an_interrupted_round(
 @pytest.mark.data_loss
 def test_pinned_version_that_log_cleanup_deleted_is_read_from_the_next(spark: SparkSession, tmp_path: Path) -> None:
     tables = Tables.create(spark, tmp_path / "lake")
-    tables.set_properties("replicas", {"delta.checkpointInterval": "1"})
+    tables.settings.update("replicas", {"delta.checkpointInterval": "1"})
     with tables.writing() as writer:
         writer.open()
         pinned = commit_round(writer, tables, "PFS1", MONDAY).versions["replicas"]
-    tables.append("replicas", replica_row("PFS2"), 4)
-    tables.append("replicas", replica_row("superseded"), 2)
+    tables.writer.append("replicas", replica_row("PFS2"), 4)
+    tables.writer.append("replicas", replica_row("superseded"), 2)
     for file in Log(tmp_path / "lake" / "replicas").paths(range(pinned + 1)):
         file.unlink()
     assert stores(Tables.open(spark, tmp_path / "lake")) == {"PFS1"}
-    tables.set_properties("edits", {"delta.checkpointInterval": "1"})
-    tables.append("edits", edit("later"))
-    for file in Log(tmp_path / "lake" / "edits").paths(range(tables.version("edits"))):
+    tables.settings.update("edits", {"delta.checkpointInterval": "1"})
+    tables.writer.append("edits", edit("later"))
+    for file in Log(tmp_path / "lake" / "edits").paths(range(tables.log.version("edits"))):
         file.unlink()
     with pytest.raises(LakeError, match=r"Round 3 of .* is older than the retained history of table `edits`"):
         tables.read("edits", 3)
@@ -166,18 +166,18 @@ def test_pinned_version_that_log_cleanup_deleted_is_read_from_the_next(spark: Sp
 def test_missing_state_table_is_damage_only_if_pinned(tmp_path: Path, spark: SparkSession) -> None:
     tables, name = Tables.create(spark, tmp_path / "lake"), STATE_TABLES[0]
     shutil.rmtree(tmp_path / "lake" / name)
-    assert tables.damaged_log_files(name) == ["_delta_log"]
+    assert tables.log_checks.damaged_files(name) == ["_delta_log"]
     row = tables.snapshot().row
     with tables.writing() as writer:
         writer.record(replace(row, round=2, format=3, versions={key: 0 for key in row.versions if key not in STATE_TABLES}))
         opened = writer.open()
-    assert tables.damaged_log_files(name) == [] and opened.arrow(name).num_rows == 0
+    assert tables.log_checks.damaged_files(name) == [] and opened.driver.arrow(name).num_rows == 0
 
 
 def test_rewrite_keeps_key_ranges_and_order(spark: SparkSession, tmp_path: Path) -> None:
     tables = Tables.create(spark, tmp_path / "lake")
-    rows = tables.to_dataframe("replicas", pa.concat_tables(map(replica_row, "DAFCBE")), 1)
-    tables.rewrite("replicas", rows.repartitionByRange(2, "store").sortWithinPartitions("store"), 1)
+    rows = tables.writer.to_dataframe("replicas", pa.concat_tables(map(replica_row, "DAFCBE")), 1)
+    tables.writer.rewrite("replicas", rows.repartitionByRange(2, "store").sortWithinPartitions("store"), 1)
     files = delta_rs.paths(tmp_path / "lake" / "replicas")
     assert sorted("".join(pq.read_table(file)["store"].to_pylist()) for file in files) == ["ABC", "DEF"]
 
@@ -206,7 +206,7 @@ def test_ledger_has_one_row_per_round_number(lake: Tables) -> None:
 
 @pytest.mark.data_loss
 def test_rows_of_killed_writer_are_never_read(lake: Tables) -> None:
-    written = {row["store"] for row in lake.read_raw("replicas").collect()}
+    written = {row["store"] for row in lake.reader.read_raw("replicas").collect()}
     assert written == {"PFS1", "PFS2", "PFS3"}
     assert stores(lake) == {"PFS1", "PFS3"}
 
@@ -214,7 +214,7 @@ def test_rows_of_killed_writer_are_never_read(lake: Tables) -> None:
 @pytest.mark.data_loss
 def test_rows_are_invisible_before_their_ledger_row(lake: Tables, spark: SparkSession) -> None:
     again = Tables.open(spark, lake.where)
-    lake.append("replicas", replica_row("PFS9"), 6)
+    lake.writer.append("replicas", replica_row("PFS9"), 6)
     assert stores(again) == {"PFS1", "PFS3"}
 
 
@@ -264,7 +264,7 @@ def skewed_ledger(spark: SparkSession, tmp_path_factory: pytest.TempPathFactory)
             round_times = {org: (FAR if org == "main" else MONDAY) + timedelta(hours=hours)} if org else {}
             kind = "restored" if number == 11 else "played" if org else "maintained"
             writer.record(replace(row, round=number, kind=kind, turns=round_times, began=now, ended=now))
-    return tables.read_raw("rounds").toArrow()
+    return tables.reader.read_raw("rounds").toArrow()
 
 
 @pytest.mark.parametrize(
@@ -310,12 +310,14 @@ def test_ledger_commits_record_their_round(lake: Tables, spark: SparkSession) ->
 
 @pytest.mark.data_loss
 def test_edits_between_returns_edits_of_version_range(lake: Tables) -> None:
-    first = lake.version("edits")
-    lake.append("edits", edit("b"))
-    lake.append("edits", edit("c"))
-    found = [row["edit_id"] for row in lake.edits_between(first, lake.version("edits")).rows.sort_by("edit_id").to_pylist()]
+    first = lake.log.version("edits")
+    lake.writer.append("edits", edit("b"))
+    lake.writer.append("edits", edit("c"))
+    found = [
+        row["edit_id"] for row in lake.reader.edits_between(first, lake.log.version("edits")).rows.sort_by("edit_id").to_pylist()
+    ]
     assert found == ["b", "c"]
-    assert [row["edit_id"] for row in lake.edits_between(first + 1, first + 2).rows.to_pylist()] == ["c"]
+    assert [row["edit_id"] for row in lake.reader.edits_between(first + 1, first + 2).rows.to_pylist()] == ["c"]
 
 
 @pytest.mark.data_loss
@@ -325,19 +327,19 @@ def test_edits_beyond_the_cache_are_read_once_whatever_was_compacted(lake: Table
     monkeypatch.setenv(limits.CACHE_VARIABLE, "0")
 
     def read_after(version):
-        rows = lake.edits_between(version, lake.version("edits")).frame(lake.spark)
+        rows = lake.reader.edits_between(version, lake.log.version("edits")).frame(lake.spark)
         assert rows.schema.simpleString() == schema_of("edits").simpleString()
         return sorted(row["edit_id"] for row in rows.select("edit_id").collect()), len(rows.inputFiles())
 
-    empty = lake.version("edits")
-    lake.append("edits", edit("b"))
-    first = lake.version("edits")
-    lake.append("edits", edit("c"))
-    lake.append("edits", edit("c"))
+    empty = lake.log.version("edits")
+    lake.writer.append("edits", edit("b"))
+    first = lake.log.version("edits")
+    lake.writer.append("edits", edit("c"))
+    lake.writer.append("edits", edit("c"))
     assert read_after(first) == (["c", "c"], 2)
-    delta_rs.compact(lake.local_path("edits"))
-    compacted = lake.version("edits")
-    lake.append("edits", edit("d"))
+    delta_rs.compact(lake.location.delta_rs_path("edits"))
+    compacted = lake.log.version("edits")
+    lake.writer.append("edits", edit("d"))
     assert read_after(first) == (["c", "c", "d"], 0)
     assert read_after(empty)[0] == ["b", "c", "c", "d"]
     assert read_after(compacted) == (["d"], 1)
@@ -346,18 +348,18 @@ def test_edits_beyond_the_cache_are_read_once_whatever_was_compacted(lake: Table
 @pytest.mark.data_loss
 def test_edits_between_rejects_range_with_restore(lake: Tables, spark: SparkSession) -> None:
     """The change feed reports restored rows as inserts, so the caller must read the table instead."""
-    lake.append("edits", edit("b"))
-    first = lake.version("edits")
-    lake.append("edits", edit("c"))
+    lake.writer.append("edits", edit("b"))
+    first = lake.log.version("edits")
+    lake.writer.append("edits", edit("c"))
     spark.sql(f"OPTIMIZE {lake.name('edits')}")
-    lake.append("edits", edit("d"))
-    assert {row["edit_id"] for row in lake.edits_between(first, lake.version("edits")).rows.to_pylist()} == {"c", "d"}
+    lake.writer.append("edits", edit("d"))
+    assert {row["edit_id"] for row in lake.reader.edits_between(first, lake.log.version("edits")).rows.to_pylist()} == {"c", "d"}
     spark.sql(f"RESTORE TABLE {lake.name('edits')} TO VERSION AS OF {first + 1}")
     with pytest.raises(RewrittenError, match=r"`edits` in .* was written by RESTORE"):
-        lake.edits_between(first, lake.version("edits"))
-    last = lake.version("edits")
-    lake.append("edits", edit("e"))
-    assert [row["edit_id"] for row in lake.edits_between(last, lake.version("edits")).rows.to_pylist()] == ["e"]
+        lake.reader.edits_between(first, lake.log.version("edits"))
+    last = lake.log.version("edits")
+    lake.writer.append("edits", edit("e"))
+    assert [row["edit_id"] for row in lake.reader.edits_between(last, lake.log.version("edits")).rows.to_pylist()] == ["e"]
 
 
 @pytest.mark.data_loss
@@ -367,7 +369,7 @@ def test_rolled_back_ledger_blocks_new_rounds(spark: SparkSession, tmp_path: Pat
     for _ in range(3):
         with tables.writing() as writer:
             last = writer.open().row.round
-    latest = tables.version("rounds")
+    latest = tables.log.version("rounds")
     spark.sql(f"RESTORE TABLE {tables.name('rounds')} TO VERSION AS OF {latest - 2}")
     assert tables.snapshot().row.round == last - 2
     with tables.writing() as writer, pytest.raises(LakeError, match=f"ends with round {last - 2}, but round {last} was"):
@@ -386,7 +388,7 @@ def test_second_writer_is_rejected_immediately(lake: Tables, spark: SparkSession
         ):
             pass
         assert error.value.exit_code == 4
-        lake.append("edits", edit("meanwhile"))  # submitting edits is not blocked
+        lake.writer.append("edits", edit("meanwhile"))  # submitting edits is not blocked
     with Tables.open(spark, lake.where).writing() as second:
         assert second.last is None
 
@@ -414,7 +416,7 @@ def test_overtaken_writer_in_catalog_cannot_commit(spark: SparkSession) -> None:
     tables = Tables.create(spark, "spark_catalog.a_lake")
     slow = LedgerWriter(tables, tables.snapshot)
     slow.open()
-    tables.append("replicas", replica_row("PFS1"), 3)
+    tables.writer.append("replicas", replica_row("PFS1"), 3)
     with tables.writing() as other:
         other.open()
         assert slow.last
@@ -468,14 +470,14 @@ def test_delete_condition_escapes_values(lake: Tables) -> None:
     """Stored values are untrusted, also in a DELETE."""
     odd = "x') OR ('1'='1"
     bodies = [{"hash": hash, "body": b"", "size": 0, "at": MONDAY} for hash in (odd, "a", "b")]
-    lake.append("content", rows_of("content", bodies))
-    lake.delete("content", quoting.in_list("hash", [odd, "a"]))
-    assert {row["hash"] for row in lake.read_raw("content").collect()} == {"b"}
+    lake.writer.append("content", rows_of("content", bodies))
+    lake.writer.delete("content", quoting.in_list("hash", [odd, "a"]))
+    assert {row["hash"] for row in lake.reader.read_raw("content").collect()} == {"b"}
 
 
 def test_special_characters_in_location_are_quoted(spark: SparkSession, tmp_path: Path) -> None:
     unfinished = Tables(spark, tmp_path / "it's `odd`; DROP")
     table_creation.create(unfinished, "agenda", timedelta(days=30))
-    assert unfinished.read_raw("agenda").count() == 0
+    assert unfinished.reader.read_raw("agenda").count() == 0
     log = tmp_path / "it's `odd`; DROP" / "agenda" / "_delta_log" / "00000000000000000000.json"
     assert json.loads(log.read_text().splitlines()[0])

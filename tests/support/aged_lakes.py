@@ -5,7 +5,6 @@ from datetime import timedelta
 from itertools import islice
 
 from pfspark.spark.data.conversion import rows_of
-from pfspark.storage.delta.table_io import TXN_APP_ID
 from pfspark.storage.rounds.ledger import LEDGER
 
 ROWS_PER_FILE = 100_000
@@ -21,7 +20,7 @@ def lengthen_ledger(lake, rows):
     tables = lake._context.tables
     generated = _following(tables.snapshot(), rows)
     while batch := [row.to_dict() for row in islice(generated, ROWS_PER_FILE)]:
-        assert tables.append_once(LEDGER, rows_of(LEDGER, batch), TXN_APP_ID, batch[-1]["round"])
+        assert tables.writer.try_append_once(LEDGER, rows_of(LEDGER, batch), batch[-1]["round"])
 
 
 def _following(snapshot, last):

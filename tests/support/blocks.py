@@ -32,6 +32,6 @@ def digest(body: bytes) -> str:
 def stored_blocks(lake: Lake, letters: str) -> str:
     """Return each of these letters once for every row that `content` has for its block."""
     tables = lake._context.tables
-    rows = tables.arrow("content", columns=["hash"])
-    counts = Counter((tables.read_raw("content").select("hash").toArrow() if rows is None else rows)["hash"].to_pylist())
+    rows = tables.driver.arrow("content", columns=["hash"])
+    counts = Counter((tables.reader.read_raw("content").select("hash").toArrow() if rows is None else rows)["hash"].to_pylist())
     return "".join(each * counts[digest(noise(each))] for each in letters)

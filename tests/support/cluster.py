@@ -93,7 +93,7 @@ def _post_many(lake, store, path, time):
     at, folder = datetime.fromisoformat(time), lake._context.resolve_folder("main", store, path)
     post = {"org": "main", "store": store, "folder": folder, "action": "post", "size": 4, "at": at, "written": at}
     edits = [{**post, "edit_id": f"{store} {path} {n}", "place": n} for n in range(ITEMS)]
-    lake._context.tables.append("edits", rows_of("edits", edits))
+    lake._context.tables.writer.append("edits", rows_of("edits", edits))
 
 
 def run_backfill(where, spark, rounds=None):

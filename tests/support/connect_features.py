@@ -270,7 +270,7 @@ def mapping_ids(rows, org="unsynced"):
 def _append_mapping(lake, *rows):
     tables = lake._context.tables
     table_creation.add_tables(tables, [IMAP_MAPPING])
-    tables.append(IMAP_MAPPING, rows_of(IMAP_MAPPING, rows))
+    tables.writer.append(IMAP_MAPPING, rows_of(IMAP_MAPPING, rows))
 
 
 def _repair(lake, *, unreadable=False):
@@ -284,7 +284,7 @@ def mapping(story, seen):
     """Query the IMAP mapping before it exists, and with current, superseded and deleted rows."""
     lake, query = story.lake, f"TABLE {IMAP_MAPPING}"
     seen.absent = tuple(lake.table(IMAP_MAPPING).columns), lake.sql(query).count()
-    seen.created_by_queries = table_creation.exists(lake._context.tables, IMAP_MAPPING)
+    seen.created_by_queries = lake._context.tables.log.exists(IMAP_MAPPING)
     yield After.COUNTED_ROUND
     seen.tombstone = mapping_row("message", "a", 1, deleted=True, at=datetime.now(UTC))
     _append_mapping(lake, *HIDDEN, *KEPT, DELETED_LATER, *UNUSED, seen.tombstone)
@@ -509,15 +509,15 @@ def public_api(story, seen):
 def refused_subplans(story, seen):
     """The server runs `DESCRIBE HISTORY` only as a statement of its own."""
     names, defer = ("edits", "stores"), connect._deferred
-    seen.expected = story.lake._context.tables.versions(names)
+    seen.expected = story.lake._context.tables.log.versions(names)
 
     def without_history(spark, sql):
         return defer(spark, "SELECT * FROM not_as_a_subplan" if sql.startswith("DESCRIBE") else sql)
 
     with mock.patch.object(connect, "_deferred", without_history):
-        seen.single = Tables(story.spark, story.schema).version("edits")
+        seen.single = Tables(story.spark, story.schema).log.version("edits")
         seen.versions = (tables := Tables(story.spark, story.schema)).versions(names)
-        seen.was_rewritten = tables.was_rewritten("edits", 0)
+        seen.was_rewritten = tables.log.was_rewritten("edits", 0)
     yield from ()
 
 

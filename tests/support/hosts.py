@@ -149,7 +149,7 @@ class Sites:
     def bodies(self, store: str, folder: str) -> list[tuple[str, bytes | None]]:
         """Return the name and body of each item that readers see at a store, using only the store's own lake."""
         lake = self[self.declared["stores"][store]["host"]]
-        content = {row["hash"]: row["body"] for row in lake._context.tables.arrow("content").to_pylist()}
+        content = {row["hash"]: row["body"] for row in lake._context.tables.driver.arrow("content").to_pylist()}
         rows = lake.items(store, folder).where("not deleted").select("name", "hash").collect()
         return sorted((row["name"], content.get(row["hash"])) for row in rows)
 

@@ -146,7 +146,7 @@ _ROWS: dict[object, list[str]] = {}
 
 def _rows_of_files(snapshot: Snapshot, name: str) -> list[str]:
     """Read a local table, unless another copy with the same log and data files has been read."""
-    log = Log(snapshot.tables.local_dir / name)
+    log = Log(snapshot.tables.location.path / name)
     files = sorted([*log.paths(range(log.latest + 1)), *(log.table / each for each in log.data_files(log.latest))])
     pins = (snapshot.row.round, snapshot.row.versions[name], snapshot.uncommitted_rounds) if name in ROUND_TABLES else None
     key = pins, hash(tuple((file.name, file.read_bytes()) for file in files))

@@ -23,9 +23,11 @@ def replace_body(lake: Lake, old: bytes, new: bytes | None) -> None:
     from deltalake import DeltaTable
 
     digest = hashlib.sha256(old).hexdigest()
-    DeltaTable(lake._context.tables.local_dir / "content").delete(f"hash = '{digest}'")
+    DeltaTable(lake._context.tables.location.path / "content").delete(f"hash = '{digest}'")
     if new is not None:
-        lake._context.tables.append("content", rows_of("content", [{"hash": digest, "body": new, "size": len(new), "at": START}]))
+        lake._context.tables.writer.append(
+            "content", rows_of("content", [{"hash": digest, "body": new, "size": len(new), "at": START}])
+        )
 
 
 @contextmanager

@@ -44,7 +44,7 @@ def without_spark(lake: Path) -> Tables:
 
 def retentions(tables: Tables, *names: str) -> set[str]:
     """Return the distinct values of the retention properties of these tables."""
-    return {tables.properties(name)[key] for name in names for key in table_creation.RETENTION}
+    return {tables.log.properties(name)[key] for name in names for key in table_creation.RETENTION}
 
 
 def add_saves(lake: Path, saves: int, days: float, names: tuple[str, ...] = BUSY_TABLES) -> None:
@@ -54,7 +54,7 @@ def add_saves(lake: Path, saves: int, days: float, names: tuple[str, ...] = BUSY
     tables = without_spark(lake)
     with tables.writing() as writer:
         row = writer.open().row
-        versions = tables.versions(row.versions)
+        versions = tables.log.versions(row.versions)
         cursors = {**row.cursors, "edits": versions["edits"]}
         writer.record(replace(row, round=row.round + 1, kind=RoundKind.PLAYED, versions=versions, cursors=cursors))
 

@@ -153,7 +153,7 @@ def test_records_that_another_process_has_discarded_are_not_confirmed(pair):
     tables = a.lake._context.tables
 
     def discard():
-        tables.delete(TABLE_RECORDS, f"step = {tables.read_raw(TABLE_RECORDS).agg({'step': 'max'}).first()[0]}")
+        tables.writer.delete(TABLE_RECORDS, f"step = {tables.reader.read_raw(TABLE_RECORDS).agg({'step': 'max'}).first()[0]}")
 
     b.sync(progress=at_write(discard))
     assert b.sync(full=True) == {"known": 9} and b.values() == a.values()
@@ -176,7 +176,7 @@ def test_row_that_may_have_been_deleted_before_the_records_were_lost_is_reported
     b.create("SELECT int(id), 'old' AS v FROM range(0, 10, 1, 1)")
     assert (a.send(key="id"), b.sync()) == ({"pulled": 10}, {"known": 10})
     b.sql("DELETE FROM $t WHERE id = 4")
-    a.lake._context.tables.delete(TABLE_RECORDS, "true")
+    a.lake._context.tables.writer.delete(TABLE_RECORDS, "true")
     assert b.sync() == {"pushed": 1, "known": 9}
     assert "1 row of the folder inserted, although users may have deleted some here: id '4'" in caplog.text
 

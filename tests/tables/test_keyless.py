@@ -131,13 +131,13 @@ def test_lost_records_lose_double_and_resurrect_no_row(logs):
     b.sql(f"INSERT INTO $t {rows('aa')}", "DELETE FROM $t WHERE v = 'b'")
     b.send()
     a.sql(f"INSERT INTO $t {rows('ac')}")
-    a.lake._context.tables.delete(TABLE_RECORDS, "true")
+    a.lake._context.tables.writer.delete(TABLE_RECORDS, "true")
     assert a.send() == {"pulled": 2, "pushed": 2, "expunged": 1, "known": 4}
     assert b.sync() == {"pushed": 2, "known": 6} and values(a, b) == "aaaaaacc"
 
     b.sql(f"INSERT INTO $t {rows('z')}"), a.sql(f"INSERT INTO $t {rows('z')}")
     b.send()
-    a.lake._context.tables.delete(TABLE_RECORDS, "true")  # this time, the table's history has a write of the sync
+    a.lake._context.tables.writer.delete(TABLE_RECORDS, "true")  # this time, the table's history has a write of the sync
     assert a.sync() == {"pulled": 1, "pushed": 1, "known": 8} and values(a) == "aaaaaacczz"
 
 

@@ -106,7 +106,7 @@ def test_table_of_an_earlier_generation_sends_nothing_after_its_records_are_lost
     a, b = pair
     a.sql("DELETE FROM $t WHERE id > 1")
     a.send(reseed=True)
-    a.lake._context.tables.delete(TABLE_RECORDS, "true")
+    a.lake._context.tables.writer.delete(TABLE_RECORDS, "true")
     assert (b.send(), a.sync(), a.values()) == ({"unkept": 8}, {"known": 2}, {0: "old", 1: "old"})
 
 

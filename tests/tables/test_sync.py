@@ -12,7 +12,7 @@ import pytest
 from pfspark.errors import OtherWriterError, RefusedError, UsageError
 from pfspark.lake.syncs import Syncs
 from pfspark.model.constants import ROW_BATCH
-from pfspark.storage.delta import table_io
+from pfspark.storage.backends.spark import writer as spark_writer
 from pfspark.sync.table import compaction, encoding, listing, records, sizing
 from tests.support.lakes import failed_checks
 from tests.support.syncs import Killed, held, problems, watching
@@ -253,7 +253,7 @@ def test_pass_lists_one_batch_of_a_large_change_set_unless_it_needs_the_rows(cop
 @pytest.mark.exhaustive
 def test_each_file_of_many_records_has_its_own_range_of_keys(copies, monkeypatch):
     monkeypatch.setattr(sizing, "BULK_ROWS", 0)  # so that the plans are those of a large table
-    monkeypatch.setattr(table_io, "RECORDS_PER_FILE", 100)
+    monkeypatch.setattr(spark_writer, "RECORDS_PER_FILE", 100)
     [a] = copies[0].in_new_folder("tokens", "A")
     a.create("SELECT md5(string(id)) AS token FROM range(0, 1000, 1, 4)").sync(key="token")
     files = (pq.read_table(each)["key"].drop_null() for each in Path(a.lake.where, "table_records").glob("*.parquet"))

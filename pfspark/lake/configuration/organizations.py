@@ -146,7 +146,7 @@ def plan_declaration(
 
 def _edit_versions(context: LakeContext) -> tuple[int, ...]:
     """Return the table versions that change with every round and every edit."""
-    return tuple(context.tables.version(name) for name in ("rounds", "edits"))
+    return tuple(context.tables.log.version(name) for name in ("rounds", "edits"))
 
 
 def commit_plan(context: LakeContext, plan: Plan) -> None:

@@ -19,7 +19,6 @@ from pfspark.model import blocks
 from pfspark.model.blocks import Block, BlockList
 from pfspark.rules import blocks as block_rules
 from pfspark.spark.data.relation import Relation
-from pfspark.storage.disk_space import shortage_in_lake
 from pfspark.storage.failures import is_disk_full
 
 Load = Callable[[Sequence[Block]], pa.Table | DataFrame]
@@ -42,13 +41,13 @@ def store_blocks(context: LakeContext, body: BlockList, load: Load, *, commit_by
         by_hash = {each.hash: each for each in body.blocks()}
         return [by_hash[each] for each in lacking_blocks(evaluator, snapshot, body.hashes)]
 
-    if shortage := shortage_in_lake(tables, sum(each.size for each in lacking())):
+    if shortage := tables.files.shortage(sum(each.size for each in lacking())):
         raise OSError(errno.ENOSPC, shortage)
     new = Relation.of([{**body._asdict(), "at": datetime.now(UTC)}], block_rules.NEW_LISTS)
     try:
-        tables.append("content", evaluator.writable(evaluator.run(block_rules.as_content(new.node))))
+        tables.writer.append("content", evaluator.rows_to_append(evaluator.run(block_rules.as_content(new.node))))
         for page in in_pages(missing := lacking(), max(1, commit_bytes // blocks.LAYOUT.block_bytes)):
-            tables.append("content", load(page))
+            tables.writer.append("content", load(page))
     except LakeError as error:
         if not is_disk_full(error):
             raise

@@ -34,7 +34,7 @@ def append_edits(
         bodies: Rows of `content`. Include the bodies that the lake already has, because maintenance may be removing them.
         largest_body: Size in bytes, which limits how many tasks write bodies at once.
         after_bodies: Called once the bodies are committed. Unlike `precondition`, it may write to the lake.
-        precondition: Called before the edits are committed, as in `TableIO.append`. If it raises, they are not written.
+        precondition: Called before the edits are committed, as in `SparkWriter.append`. If it raises, they are not written.
 
     Raises:
         LakeError: If a table cannot be written.
@@ -45,12 +45,12 @@ def append_edits(
         content = _writable(context, "content", bodies)
         if largest_body is not None and isinstance(content, DataFrame) and (tasks := max_tasks(tables.spark, largest_body)):
             content = content.coalesce(tasks)
-        tables.append("content", content)
+        tables.writer.append("content", content)
         after_bodies()
-    tables.append("edits", edit_rows, precondition=precondition)
+    tables.writer.append("edits", edit_rows, precondition=precondition)
 
 
 def _writable(context: LakeContext, table: str, rows: Rows) -> pa.Table | DataFrame:
     if isinstance(rows, Relation):
-        return Evaluator(context.tables.session, context.runner.materializer).writable(rows)
+        return Evaluator(context.tables.session, context.runner.materializer).rows_to_append(rows)
     return rows if isinstance(rows, pa.Table | DataFrame) else rows_of(table, rows)

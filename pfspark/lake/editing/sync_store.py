@@ -94,7 +94,7 @@ def _await_change(context: LakeContext, version: object, *, runs_rounds: bool) -
 
 
 class LakeAccess:
-    """See `sync.store.AnyStore`."""
+    """Gives a sync the lake's current state and its runner, as the protocol `sync.store.AnyStore` requires."""
 
     def __init__(self, context: LakeContext, org: str, name: str, root_path: str, root_name: str) -> None:
         self._context, self.tables, self.runner = context, context.tables, context.runner
@@ -114,7 +114,7 @@ class LakeAccess:
 
 
 class LakeStore(LakeAccess):
-    """See `sync.store.Store`."""
+    """Submits the edits of a sync to one store of a lake, as the protocol `sync.store.Store` requires."""
 
     def __init__(
         self,
@@ -143,11 +143,11 @@ class LakeStore(LakeAccess):
             return {folder: self._context.default_time(self.org, self.name, folder) for folder in folders}
 
     def submit(self, edits: pa.Table, bodies: Bodies | None) -> None:
-        self.tables.compact_before_append("edits")
+        self.tables.compactor.compact_before_append("edits")
         append_edits(self._context, edits, bodies=bodies)
 
     def submit_rows(self, rows: DataFrame, *, expect_few: bool = False) -> None:
-        self.tables.compact_before_append("edits")
+        self.tables.compactor.compact_before_append("edits")
         # The pass has just checked the lake, unless it has read many rows.
         with self._context.pinned(self.runner.last_head()) if expect_few else nullcontext():
             submit(self._context, rows, self.name, self.root, org=self.org, expect_few=expect_few)

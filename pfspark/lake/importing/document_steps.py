@@ -61,7 +61,7 @@ class DocumentImport:
         post = {"org": org, "store": store, "folder": root, "action": Action.POST, "properties": None}
         check_edit(context, post, folder)
         self._evaluator = context.current().evaluator
-        listed = self._evaluator.spooled(_entries(tree), reading.LISTED)
+        listed = self._evaluator.from_records(_entries(tree), reading.LISTED)
         hash_files = partial(reading.hash_files, layout=blocks.LAYOUT)
         self._hashed = hashed = self._read(listed, hash_files, reading.HASHED, returns_bodies=False)
 
@@ -119,7 +119,9 @@ class DocumentImport:
         large = evaluator.run(_large_files(edited.node, hashed=self._hashed.node))
         small = evaluator.run(_except_files(edited.node, others=large.node))
         loaded = self._read(small, partial(reading.load_files, layout=blocks.LAYOUT), reading.LOADED, returns_bodies=True)
-        loaded = loaded.union(evaluator.spooled(map(self._store_large_file, evaluator.records(large, ["path"])), reading.LOADED))
+        loaded = loaded.union(
+            evaluator.from_records(map(self._store_large_file, evaluator.records(large, ["path"])), reading.LOADED)
+        )
         new_files = self._counts[Status.NEW]
         self._report_problems(loaded)  # files that became unreadable after they were hashed
         if delete and self._counts[Status.MISSING] and self._counts[Status.NEW] < new_files:

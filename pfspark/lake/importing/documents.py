@@ -58,7 +58,7 @@ class Documents:
         from pfspark.lake.importing.document_steps import DocumentImport  # Other commands need not load the mail modules.
 
         context = self._context
-        tree = Tree(directory, is_lake=context.tables.is_stored_at)
+        tree = Tree(directory, is_lake=context.tables.location.is_directory)
         org, when = context.resolve_org(org, store), context.checked_time(at)
         run = DocumentImport(context, tree, org, store, folder, left_out or (lambda file, reason: None))
         if per_file:

@@ -110,7 +110,7 @@ class Imports:
         report = left_out or (lambda file, reason: None)
         for file, reason in discovered.unreadable:
             report(file, reason)
-        import_messages = _import_locally if context.tables.appends_without_spark else _import_with_spark
+        import_messages = _import_locally if context.tables.writer.appends_without_spark else _import_with_spark
         request = Request(discovered.sources, names, include_deleted, report)
         counts = import_messages(context, org, request, posting, progress or (lambda done, total: None))
         if per_folder:

@@ -54,7 +54,7 @@ def import_messages(
         ),
         _SOURCES,
     )
-    messages = evaluator.view(_classified(parsed.node, sources=sources.node)).node
+    messages = evaluator.run_or_plan(_classified(parsed.node, sources=sources.node)).node
     for row in evaluator.records(_with_problems(messages), ["no", "position"]):
         request.report(row["no"], row["position"], row["reason"], row["problem"])
     new = _new_messages(context, org, evaluator.run(_numbered(messages)).node)
@@ -63,7 +63,7 @@ def import_messages(
         largest = max(largest, row.pop("largest") or 0)
         counts[request.sources[row.pop("no")].folder].update(row)
     if posting and not new.is_empty:
-        headers = evaluator.frame(new).withColumnRenamed("hash", "sha256").select(*EDIT_COLUMNS)
+        headers = evaluator.sized_dataframe(new).withColumnRenamed("hash", "sha256").select(*EDIT_COLUMNS)
         edits = evaluator.run(Relation.lazy(headers.mapInArrow(partial(mail.edits, context=posting), schema_of("edits"))).node)
         bulk.commit(context, edits, parsed, keys=new.node, largest_body=largest)
     return counts
@@ -120,7 +120,7 @@ def _numbered(messages: DataFrame) -> DataFrame:
 def _new_messages(context: LakeContext, org: str, numbered: DataFrame) -> Relation:
     """Drop the messages that an earlier import has posted, unless they were refused or lost."""
     evaluator = context.current().evaluator
-    attempts = evaluator.run(duplicates.attempts(context, org, evaluator.view(_ids(numbered)).node)).node
+    attempts = evaluator.run(duplicates.attempts(context, org, evaluator.run_or_plan(_ids(numbered)).node)).node
     new = evaluator.run(duplicates.resubmitted(numbered, attempts=attempts))
     keys = None if new.is_empty else _earlier_keys(context, org, new)
     return new if keys is None else evaluator.run(_without_aliased(new.node, keys=keys.node))
@@ -137,12 +137,14 @@ def _earlier_keys(context: LakeContext, org: str, new: Relation) -> Relation | N
     evaluator, snapshot = lookup.evaluator, context.tables.snapshot()
     earlier = lookup.where(snapshot.relation("edits", cache=True), *columns, org=org)
     if context.hosts(org):
-        earlier = earlier.union(evaluator.view(_with_property_map(lookup.where("changes", *columns, org=org).node)))
+        earlier = earlier.union(evaluator.run_or_plan(_with_property_map(lookup.where("changes", *columns, org=org).node)))
     similar = evaluator.run(_similar(earlier.node, new=new.node))
     if similar.is_empty:
         return None
     attempts = evaluator.run(duplicates.attempts(context, org, similar.node))
-    effective = evaluator.frame(similar).join(evaluator.frame(attempts).where("is_effective"), "original_id", "left_semi")
+    effective = evaluator.sized_dataframe(similar).join(
+        evaluator.sized_dataframe(attempts).where("is_effective"), "original_id", "left_semi"
+    )
     content = snapshot.relation("content").frame(snapshot.tables.spark)
     bodies = effective.where("key is null").join(content, "hash").select("original_id", "body", "is_from_mbox")
     from_bodies = bodies.mapInArrow(_match_keys, "original_id string, key string")

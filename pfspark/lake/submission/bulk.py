@@ -170,7 +170,7 @@ def submit_rows(context: LakeContext, rows: Staged, batch: Batch) -> SubmitResul
     numbering = Relation.of(
         ({**each, **shared, "before": before} for each, before in zip(partitions, offsets, strict=False)), _PARTITIONS
     )
-    edits = evaluator.view(_as_edits(staged.node, partitions=numbering.node, targets=targets.node))
+    edits = evaluator.run_or_plan(_as_edits(staged.node, partitions=numbering.node, targets=targets.node))
     if any(each["invalid"] for each in partitions) or lookup.table(targets)["folder"].null_count:
         validation.require_valid(lookup, edits.node)
 
@@ -226,7 +226,7 @@ def commit(context: LakeContext, edits: Relation, bodies: Relation, *, keys: Dat
     if not needed.is_empty:
         chosen = bodies.node if needed.count == bodies.count else _chosen(bodies.node, needed=needed.node)
         written = Relation.of([{"written": datetime.now(UTC)}], "written timestamp")
-        content = evaluator.view(_as_content(chosen, written=written.node))
+        content = evaluator.run_or_plan(_as_content(chosen, written=written.node))
     append_edits(context, edits, bodies=content, largest_body=largest_body)
 
 

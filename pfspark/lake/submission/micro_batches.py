@@ -134,7 +134,7 @@ class MicroBatch:
             "org": self._org, "app_id": self._app_id, "number": self._number, "batch_id": self.id, "rows": rows,
             "digest": f"{digest} {self._sink}", "query_id": query_id, "at": datetime.now(UTC),
         }  # fmt: skip
-        tables.append(MICRO_BATCHES, rows_of(MICRO_BATCHES, [row]))
+        tables.writer.append(MICRO_BATCHES, rows_of(MICRO_BATCHES, [row]))
 
 
 def _sinks(digests: list[str]) -> set[str]:

@@ -40,7 +40,7 @@ class Sink:
         self._org, self._at = writable_org(context, org, store), context.checked_time(at)
         self._folder_id = None if folder is None else context.resolve_folder(self._org, store, folder)
         self._store, self._folder, self._app_id, self._ahead = store, folder, app_id, context.allow_ahead
-        self._where = context.tables.address
+        self._where = context.tables.location.address
         self._session: Session | None = context.tables.session
         self._context: LakeContext | None = None
 

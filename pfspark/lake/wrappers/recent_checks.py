@@ -66,8 +66,8 @@ def recent(tables: Tables, subject: str, check: Callable[[], T]) -> T:
     if (by_lake := _CHECKS.get()) is None or tables.lists_versions_cheaply:
         return check()
     checks, now = by_lake.get(tables), time.monotonic()
-    if checks is None or checks.writes != tables.write_count or now > checks.expires:
-        checks = by_lake[tables] = _Checks(tables.write_count, now + MAX_AGE_S)
+    if checks is None or checks.writes != tables.log.memory.write_count or now > checks.expires:
+        checks = by_lake[tables] = _Checks(tables.log.memory.write_count, now + MAX_AGE_S)
     if subject not in checks.results:
         checks.results[subject] = check()
     return cast(T, checks.results[subject])

@@ -72,7 +72,7 @@ def _differences(head: Head, peer: Peer) -> Relation:
     evaluator, org = head.state.evaluator, organizations([peer.org])
     ours, theirs = head.state.restricted(org), committed_state(peer.snapshot, head.state.materializer).restricted(org)
     shared = evaluator.run(_shared_ranges(store_state.content(ours), theirs=store_state.content(theirs))).node
-    our_changes, their_changes = (evaluator.view(in_ranges(each.node("changes"), shared)).node for each in (ours, theirs))
+    our_changes, their_changes = (evaluator.run_or_plan(in_ranges(each.node("changes"), shared)).node for each in (ours, theirs))
     blocks = evaluator.run(_differing_blocks(our_changes, their_changes)).node
     bodyless = missing_bodies(
         theirs.node("changes"), state_table=theirs.node("state"), replicas=theirs.node("replicas"),

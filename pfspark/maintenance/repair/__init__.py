@@ -52,10 +52,10 @@ from pfspark.spark.data.relation import Relation
 from pfspark.spark.execution.evaluator import Evaluator
 from pfspark.spark.graph.dag import rule
 from pfspark.spark.scratch.checkpoint import Materializer
-from pfspark.storage.delta import table_creation
 from pfspark.storage.delta.quoting import in_list
 from pfspark.storage.failures import SPARK_ERRORS, as_damage_error, short_cause
 from pfspark.storage.recovery import content_files, table_repair
+from pfspark.storage.rounds import ledger_queries
 from pfspark.storage.rounds.ledger import HISTORY_TABLES, LEDGER
 from pfspark.storage.snapshot import Snapshot
 from pfspark.storage.tables import Tables
@@ -75,9 +75,9 @@ def plan(tables: Tables, materializer: Materializer) -> list[Remedy]:
     Raises:
         LakeError: If an external writer rolled the ledger back. Repairs based on that ledger would undo the later rounds.
     """
-    if tables.damaged_log_files(LEDGER) or tables.damaged_files():
+    if tables.log_checks.damaged_files(LEDGER) or tables.damaged_files():
         return plan_for_unreadable(tables, materializer)
-    tables.check_ledger_rollback()
+    ledger_queries.check_rollback(tables)
     inputs = AuditInputs(replace(tables.snapshot(), reads_latest=True), materializer)
     if files := _damaged_files(inputs):
         return files
@@ -93,7 +93,7 @@ def plan(tables: Tables, materializer: Materializer) -> list[Remedy]:
 def plan_for_unreadable(tables: Tables, materializer: Materializer) -> list[Remedy]:
     """Return the repairs that are possible while a table cannot be read. Raises the errors of `plan`."""
     with suppress(DamageError, *SPARK_ERRORS):  # the ledger itself may be unreadable
-        tables.check_ledger_rollback()
+        ledger_queries.check_rollback(tables)
     remedies: list[Remedy] = []
     try:
         remedies += damaged_files.plan(tables) or _damaged_files(AuditInputs(tables.snapshot(), materializer))
@@ -130,7 +130,7 @@ def _damaged_files(inputs: AuditInputs) -> list[Remedy]:
 def _modified_tables(inputs: AuditInputs) -> Iterator[Remedy]:
     snapshot, evaluator = inputs.snapshot, inputs.evaluator
     tables, last = snapshot.tables, snapshot.row
-    newer = [name for name in pinned_tables(snapshot) if tables.version(name) != last.versions[name]]
+    newer = [name for name in pinned_tables(snapshot) if tables.log.version(name) != last.versions[name]]
     if not newer:
         return
     # A killed writer also leaves a newer version, but its rows are not visible.
@@ -232,14 +232,14 @@ def apply(head: Head, remedies: Collection[Remedy], read_peers: PeerSource) -> d
         for action in (ROLL_BACK_TABLE, REPLACE_BODY, FETCH_BODY, REBUILD_TABLE)
     )
     for name in modified:
-        tables.restore_version(name, snapshot.row.versions[name])
+        tables.writer.restore_version(name, snapshot.row.versions[name])
     # Copies are appended first, so that an interruption leaves a duplicate instead of no body.
     _append_intact_copies(snapshot, evaluator, hashes_of(bodies), read_peers)
     for absent in _absent_rows(snapshot, evaluator, hashes_of({*missing} - {*bodies})):
         _append_intact_copies(snapshot, evaluator, absent, read_peers)
     if bodies:
-        intact = INTACT if "blocks" in table_creation.existing_columns(tables, "content") else f"coalesce({INTACT_BODY}, false)"
-        tables.delete("content", f"{in_list('hash', bodies)} AND NOT ({intact})")
+        intact = INTACT if "blocks" in tables.log.columns("content") else f"coalesce({INTACT_BODY}, false)"
+        tables.writer.delete("content", f"{in_list('hash', bodies)} AND NOT ({intact})")
     history = load_state(snapshot, evaluator.materializer, from_history=True)
     rebuilt = {name: history.table(name).materialized() for name in STATE_TABLES if name in inconsistent}
     # The rebuilt rows need the number of a committed round, and round 1 is always committed.
@@ -254,7 +254,7 @@ def remove_content_files(head: Head, names: Collection[str]) -> None:
 
     def salvage(rows: Relation) -> None:
         if not (intact := evaluator.run(transfer.verified_bodies(rows.node, clock=clock.node))).is_empty:
-            tables.append("content", evaluator.writable(intact))
+            tables.writer.append("content", evaluator.rows_to_append(intact))
 
     content_files.remove(tables, names, salvage)
 
@@ -266,7 +266,7 @@ def refill_content(head: Head, read_peers: PeerSource) -> None:
     for absent in _absent_rows(snapshot, evaluator, needed):
         unused = table_repair.unused_rows(tables, "content")
         if not (intact := evaluator.run(_intact_bodies(unused.node, hashes=absent.node))).is_empty:
-            tables.append("content", evaluator.writable(intact))
+            tables.writer.append("content", evaluator.rows_to_append(intact))
         fetch(evaluator, snapshot, evaluator.run(hashes_except(absent.node, others=(intact.node,))), read_peers())
 
 
@@ -312,14 +312,14 @@ def _append_intact_copies(
         return
     for row in evaluator.records(_content_versions(snapshot.relation(LEDGER, cache=True).node), ["age"]):
         try:
-            candidates = evaluator.matching(snapshot.tables.raw_relation("content", version=row["version"]), missing)
+            candidates = evaluator.matching(snapshot.tables.reader.raw_relation("content", version=row["version"]), missing)
             intact = evaluator.run(_intact_bodies(candidates.node, hashes=missing.node))
         except (LakeError, *SPARK_ERRORS) as error:
             logger.info("Ending the search for bodies, because version %d of `content` is unavailable: %r", row["version"], error)
             break
         if not intact.is_empty:
             copies = intact.frame(evaluator.spark)
-            snapshot.tables.append("content", copies if at is None else copies.withColumn("at", F.lit(at)))
+            snapshot.tables.writer.append("content", copies if at is None else copies.withColumn("at", F.lit(at)))
             missing = evaluator.run(hashes_except(missing.node, others=(intact.node,)))
             if missing.is_empty:
                 return

@@ -49,7 +49,7 @@ LISTED_FILES = 5
 
 def plan(tables: Tables) -> list[Remedy]:
     """Return the repairs for the damaged files of a local lake, other than the data files of `content`."""
-    if (repair := table_repair.plan(tables)) is None:
+    if (repair := tables.recovery.plan_repair()) is None:
         return []
     if repair.row is None:
         says = (
@@ -195,7 +195,7 @@ def apply(tables: Tables, materializer: Materializer, remedies: Collection[Remed
 
 def _append(tables: Tables, evaluator: Evaluator, name: str, query: DataFrame) -> None:
     if not (rows := evaluator.run(query)).is_empty:
-        tables.append(name, evaluator.writable(rows))
+        tables.writer.append(name, evaluator.rows_to_append(rows))
 
 
 @rule(like="rows")

@@ -14,9 +14,9 @@ from pfspark.model.schemas import IMAP_MAPPING, MICRO_BATCHES, PENDING_PURGES, S
 from pfspark.model.units import counted
 from pfspark.spark.execution.evaluator import Evaluator
 from pfspark.spark.scratch.checkpoint import Materializer
+from pfspark.storage.backends.spark.recovery import Discardable
 from pfspark.storage.delta import table_creation
 from pfspark.storage.recovery import table_repair
-from pfspark.storage.recovery.table_repair import Discardable
 from pfspark.storage.tables import Tables
 
 DISCARD_MAPPING, DELETE_MAPPING_ROWS = "discard mapping", "delete mapping rows"
@@ -51,7 +51,7 @@ def _plan(tables: Tables, materializer: Materializer, name: str) -> Iterator[Rem
     command, (what, consequence) = repair_command(tables.where), _DISCARDS[name]
     if file := table_repair.damaged_file(tables, name):
         problem = f"{name}/{file} is missing or corrupt."
-        if (part := table_repair.discardable(tables, file)) is Discardable.NOTHING:
+        if (part := tables.recovery.discardable(file)) is Discardable.NOTHING:
             command = shlex.join(("hadoop", "fs", "-rm", "-r", f"{tables.where}/{name}"))
             yield Remedy(RESTORE_FILES, name, f"{problem} Delete the table's directory. {consequence}", command)
         else:
@@ -66,10 +66,10 @@ def apply(tables: Tables, materializer: Materializer, remedies: Collection[Remed
     actions = {each.what for each in remedies}
     for name, (what, _) in _DISCARDS.items():
         if what in actions and table_creation.has_optional(tables, name) and table_repair.damaged_file(tables, name):
-            table_repair.discard(tables, name)
+            tables.recovery.discard(name)
     if DELETE_MAPPING_ROWS in actions:
         mapping_rows.delete(tables, Evaluator(tables.session, materializer), _inconsistent(tables))
 
 
 def _inconsistent(tables: Tables) -> DataFrame:
-    return mapping_rows.inconsistent(tables.raw_relation(IMAP_MAPPING).node)
+    return mapping_rows.inconsistent(tables.reader.raw_relation(IMAP_MAPPING).node)

@@ -56,7 +56,10 @@ Statuses = Mapping[tuple[str, str], HostStatus]
 
 
 def read_statuses(reader: SnapshotReader) -> Statuses:
-    """Read the peers of the selected organizations. Nothing is read for a single lake or a past round."""
+    """Return, for each store at another host, how far that host has pulled from this lake and why this lake may be behind it.
+
+    This reads the ledgers of the selected organizations' peers, unless the lake has none or the query is about a past round.
+    """
     peers = {(peer.org, peer.host): peer for peer in reader.peers}
     statuses: dict[tuple[str, str], HostStatus] = {}
     for record in (each for each in reader.host_records() if not each["local"]):

@@ -98,7 +98,7 @@ def _context(reader: SnapshotReader, orgs: Sequence[str]) -> why_queries.Context
     def history(name: str) -> Relation:
         if name != "state":
             return reader.snapshot.relation(name, cache=True)
-        return state.evaluator.view(
+        return state.evaluator.run_or_plan(
             state_rebuild.since_erased(_since_restored(reader, name), replicas=_since_restored(reader, "replicas"))
         )
 

@@ -77,7 +77,7 @@ def _with_bodies(
 
 
 def _changes(selection: records.Selection) -> DataFrame:
-    return selection.state.evaluator.dataframe(selection.state.relation("changes"))
+    return selection.state.evaluator.user_dataframe(selection.state.relation("changes"))
 
 
 def _batch_hashes(selection: records.Selection) -> DataFrame:

@@ -32,7 +32,6 @@ from pfspark.replication.state import ReplicationState, organizations
 from pfspark.spark.data.relation import Relation
 from pfspark.spark.execution.evaluator import Evaluator
 from pfspark.storage.rounds import ledger_queries
-from pfspark.storage.sidecars import certificates
 from pfspark.storage.snapshot import Snapshot
 
 ReportData = dict[str, Any]
@@ -169,7 +168,7 @@ def _hosts(reader: SnapshotReader, all_hosts: ReplicationState, org: str) -> Rep
 
 def last_audit(snapshot: Snapshot) -> JsonRecord | None:
     """Return the last saved audit result, if any: its time, its round, and the checks that failed or could not run."""
-    certificate = certificates.load(snapshot.tables)
+    certificate = snapshot.tables.sidecars.certificate()
     if certificate is None:
         return None
     rows = ledger_queries.rows_of_rounds(snapshot.tables, [certificate["round"]], ["digest"]).to_pylist()

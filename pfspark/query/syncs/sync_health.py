@@ -21,7 +21,6 @@ from pfspark.model.units import counted, show_span
 from pfspark.query.json_records import format_time
 from pfspark.spark.data.conversion import to_arrow
 from pfspark.storage.failures import SPARK_ERRORS, read_error
-from pfspark.storage.sidecars import presence
 from pfspark.storage.sidecars.presence import Presence
 from pfspark.storage.snapshot import Snapshot
 
@@ -209,7 +208,7 @@ def stopped_since(snapshot: Snapshot, health: Health) -> datetime | None:
     """Return the last sign of life of a watching sync that has ended or hangs, and None for any other sync."""
     if health.process is None:
         return None
-    exists, seen_at = presence.probe(snapshot.tables, health.parent or health.id) or _by_lease(
+    exists, seen_at = snapshot.tables.sidecars.sync_presence(health.parent or health.id) or _by_lease(
         snapshot, health.lock_name, health.process
     )
     return None if exists and seen_at and datetime.now(UTC) - seen_at < MAX_SILENCE else seen_at or health.row_at

@@ -17,7 +17,7 @@ from pfspark.replication.hosts.polling import PATIENCE_S, READ_ERRORS, RETRY_TIM
 from pfspark.spark.jobs.watchdog import Watched
 from pfspark.spark.runtime import temp_dirs
 from pfspark.storage import failures
-from pfspark.storage.delta.table_io import TableIO
+from pfspark.storage.backends.backend import Backend
 from pfspark.storage.sidecars.sidecar_files import SCRATCH
 
 logger = logging.getLogger(__name__)
@@ -36,7 +36,7 @@ class PostponedError(PeerError):
     """A step is still waiting for a peer, and has not reached the timeout."""
 
 
-def read_peer(local: TableIO, peer: Peer, step: Callable[[], T], *, may_postpone: bool = False) -> T:
+def read_peer(local: Backend, peer: Peer, step: Callable[[], T], *, may_postpone: bool = False) -> T:
     """Run a step that reads a peer, and return its result. A cancelled step may still be running, so give it its own state.
 
     Args:
@@ -82,7 +82,7 @@ def _unfinished_error(watched: Watched[Any]) -> PeerError:
     return PeerError(f"reading its tables made no progress for {show_duration(timeout)} ({TIMEOUT_VARIABLE})")
 
 
-def is_local_failure(error: BaseException, local: TableIO, peer: TableIO) -> bool:
+def is_local_failure(error: BaseException, local: Backend, peer: Backend) -> bool:
     """Return whether a step that reads a peer failed because of this process, this lake or its scratch data.
 
     The exception's type cannot tell, because one Spark job may read the peer and write this lake.
@@ -92,7 +92,11 @@ def is_local_failure(error: BaseException, local: TableIO, peer: TableIO) -> boo
     if (file := failures.unreadable_file(error)) is not None:
         if _mentions(file, peer.where):
             return False
-        return _mentions(file, local.where) or temp_dirs.contains(file) or any(map(file.startswith, local.managed_locations()))
+        return (
+            _mentions(file, local.where)
+            or temp_dirs.contains(file)
+            or any(map(file.startswith, local.location.managed_directories()))
+        )
     if _mentions(text := failures.error_text(error), peer.where):
         return False
     return _mentions(text, local.where) or any(map(temp_dirs.contains, re.findall(r"/[^\s'\":]+", text)))

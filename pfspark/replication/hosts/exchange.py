@@ -27,7 +27,7 @@ from pfspark.rules import status, transfer
 from pfspark.spark.data.relation import Relation
 from pfspark.spark.lazy_session import Check
 from pfspark.spark.scratch.checkpoint import Materializer
-from pfspark.storage.delta.table_io import TableIO
+from pfspark.storage.backends.backend import Backend
 from pfspark.storage.rounds import cursors
 from pfspark.storage.snapshot import Snapshot
 from pfspark.storage.tables import Tables
@@ -79,7 +79,7 @@ class Exchange:
         self._is_continuous = False
         self._is_large_pull: Check = lambda: False
         """Judges the peers as they were last read. A round reads them before it needs Spark."""
-        tables.size_session_by(lambda: self._is_large_pull())
+        tables.location.sessions.size_by(lambda: self._is_large_pull())
 
     def reset(self) -> None:
         """Start a new run: retry the peers that failed, and warn again about those that still do."""
@@ -141,7 +141,7 @@ class Exchange:
         self._failures[key], self._skipped[key] = _Failure(error, pause, time.monotonic() + pause), error
         self._report(_after(error, peer))
 
-    def _read(self, local: TableIO, peer: Peer, step: Callable[[], T]) -> T | None:
+    def _read(self, local: Backend, peer: Peer, step: Callable[[], T]) -> T | None:
         """Run a step of a pull, or return None if the peer fails. A pull is not postponed twice, or it might never end."""
         failure = self._failures.get((peer.org, peer.host))
         was_postponed = failure is not None and isinstance(failure.error, PostponedError)
@@ -234,7 +234,7 @@ def _deliver(state: ReplicationState, pulled: Pulled) -> None:
 
 
 def _confirmed_ranges(
-    local: TableIO, state: ReplicationState, peers: Sequence[Peer], erasing: Mapping[str, datetime]
+    local: Backend, state: ReplicationState, peers: Sequence[Peer], erasing: Mapping[str, datetime]
 ) -> Relation:
     """Read which changes the live replicas of other hosts hold now, in the folders of which a replica is due to be erased."""
     evaluator, confirmed = state.evaluator, Relation.empty(SCHEMAS["confirmed"])

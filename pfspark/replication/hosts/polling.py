@@ -124,7 +124,11 @@ class Poller:
         return PeerLedger(snapshot, entries, digests)
 
     def _verified_digests(self, snapshot: Snapshot, cursor: Cursor | None) -> Mapping[int, str]:
-        """Verify the last row, and return `PeerLedger.digests`. Damage must not pass for a rollback or for another lake."""
+        """Return the peer's digests of its first round, the cursor's round and the round before its last.
+
+        A different first digest means another lake, and a different one at the cursor means a rollback. Corruption would look
+        like either, so each row that differs is first checked against its own checksum.
+        """
         row = snapshot.row
         if cursor and cursor.round > row.round:
             require_whole_ledger(snapshot.tables)
@@ -185,7 +189,7 @@ class KnownDigests:
         self._known: tuple[LedgerRow | None, Mapping[int, str], dict[frozenset[int], dict[int, str]]] = None, {}, {}
 
     def of(self, snapshot: Snapshot, rounds: Collection[int]) -> dict[int, str]:
-        """See `ledger_digests`."""
+        """Return the digests of those of the given rounds that the ledger has."""
         row, (last, proven, results) = snapshot.row, self._known
         if last is None or last.digest != row.digest:
             self._known = row, (proven := _proven_digest(row, last)), (results := {})

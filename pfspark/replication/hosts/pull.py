@@ -42,7 +42,6 @@ from pfspark.spark.execution.evaluator import EAGER_ROWS, PUSHED_KEYS, Evaluator
 from pfspark.spark.graph.dag import rule
 from pfspark.spark.graph.pushdown import narrowed
 from pfspark.spark.jobs.watchdog import report_progress
-from pfspark.storage.disk_space import shortage_in_lake
 from pfspark.storage.failures import as_damage_error, is_inaccessible
 from pfspark.storage.rounds import cursors
 from pfspark.storage.rounds.ledger import LEDGER
@@ -113,7 +112,7 @@ class Puller:
             {"messages": messages, "replies": replies, "wanted": wanted, "hierarchy": of_hierarchy(wanted)}
         )
         hierarchy = results.pop("hierarchy")
-        announced = self._evaluator.view(in_ranges(self._offered_changes(peer, hierarchy).rows.node, hierarchy.node))
+        announced = self._evaluator.run_or_plan(in_ranges(self._offered_changes(peer, hierarchy).rows.node, hierarchy.node))
         return Offer(peer, peer.snapshot, announced=self._evaluator.run(announced.node), **results)
 
     def copy_offer(self, offer: Offer, offers: Sequence[Offer], sources: Sequence[Peer]) -> Pulled:
@@ -219,7 +218,7 @@ class Puller:
                 found = self._evaluator.run(in_ranges(recent.node, ranges.node))
                 if self._evaluator.run(transfer.incomplete_ranges(ranges.node, changes=found.node)).is_empty:
                     return rounds_of(self._evaluator, found)
-        found = self._evaluator.view(in_ranges(narrowed(changes, ranges, BY_RANGES).fetched().node, ranges.node))
+        found = self._evaluator.run_or_plan(in_ranges(narrowed(changes, ranges, BY_RANGES).fetched().node, ranges.node))
         return rounds_of(self._evaluator, found)
 
     def _new_changes(self, offered: Relation, ranges: Relation, known: Relation) -> Relation:
@@ -284,7 +283,7 @@ class Puller:
         if not listed:  # without a list, the body is one row or has failed already
             return None if listed is None else str(Reason.DAMAGED_BODY)
         lacking = lacking_blocks(evaluator, self._snapshot, listed)
-        if shortage := shortage_in_lake(self._snapshot.tables, len(lacking) * blocks.LAYOUT.block_bytes):
+        if shortage := self._snapshot.tables.files.shortage(len(lacking) * blocks.LAYOUT.block_bytes):
             logger.warning("Refusing a file from host %s, because %s. Backfill will request it again.", offer.peer.host, shortage)
             return str(Reason.NO_SPACE)
         failures = (self._copy_bodies(offer, hashes_of(page), sources, new) for page in in_pages(lacking))
@@ -308,7 +307,7 @@ class Puller:
     def _ingestion_period(self, offer: Offer, ranges: Relation, source: Snapshot) -> Period:
         report_progress()  # a query that failed because it was cancelled must not be repeated
         changes = narrowed(source.relation("changes").select(CHANGE_ROUNDS), ranges, BY_RANGES).fetched()
-        pulled = self._evaluator.view(in_ranges(changes.node, ranges.node))
+        pulled = self._evaluator.run_or_plan(in_ranges(changes.node, ranges.node))
         known = rounds_of(self._evaluator, changes) if changes.is_cached else None
         first, last, _ = known or Rounds(offer.peer.unread_after, source.row.round)
         ledger = source.relation(LEDGER).where(Rounds(first - EARLIER_ROUNDS, last).condition).select(ROUND_TIMES).fetched()

@@ -264,7 +264,7 @@ def _resubmit(head: Head, org: str, findings: Findings, now: datetime) -> None:
     ids = losses.new_ids(changes, receipts=snapshot.relation("receipts", cache=True).node)
     edits = evaluator.run(losses.resubmitted(originals, changes=changes, ids=ids, clocks=times({org: now}).node))
     if not edits.is_empty:
-        snapshot.tables.append("edits", evaluator.writable(edits))
+        snapshot.tables.writer.append("edits", evaluator.rows_to_append(edits))
 
 
 def _remove_changes(head: Head, withdrawn: Relation) -> str:
@@ -274,7 +274,7 @@ def _remove_changes(head: Head, withdrawn: Relation) -> str:
         rollback.except_by(snapshot.relation("changes", cache=True).node, others=withdrawn.node, key=CHANGE_KEY)
     )
     damage = table_damage(evaluator, snapshot, "changes")
-    snapshot.tables.rewrite("changes", remaining.frame(evaluator.spark), snapshot.row.round + 1)
+    snapshot.tables.writer.rewrite("changes", remaining.frame(evaluator.spark), snapshot.row.round + 1)
     head.state.replace("changes", remaining)
     if damage:  # a digest of the remaining rows would certify the damage to peers and audits
         logger.warning("This lake is damaged: %s. See `pfspark docs hosts` for the repair.", damage)

@@ -69,7 +69,7 @@ def intact_rows(evaluator: Evaluator, snapshot: Snapshot, name: str, rounds: Rou
     excluded = Relation.of(({"round": number} for number in damaged), "round bigint")
     others = f" and {len(damaged) - 1} more" if len(damaged) > 1 else ""
     damage = f"its table `{name}` does not match its ledger in round {min(damaged)}{others}"
-    return Verified(evaluator.view(_except_rounds(rows.node, rounds=excluded.node)), damage)
+    return Verified(evaluator.run_or_plan(_except_rounds(rows.node, rounds=excluded.node)), damage)
 
 
 def table_damage(evaluator: Evaluator, snapshot: Snapshot, name: str) -> str | None:

@@ -66,7 +66,7 @@ class ReplicaUpdates:
     replicas: DataFrame
     """All replicas after the last transition of the round."""
     with_departing: DataFrame
-    """Like `replicas`, but a replica released in this round is still delete pending, so it can send its last messages."""
+    """All replicas, with those released in this round still delete pending, so that they can send their last messages."""
     transitions: DataFrame
     """All status transitions of the round."""
 
@@ -125,7 +125,7 @@ class Edits:
     replicas: DataFrame
     """All replicas after the last transition of the round."""
     with_departing: DataFrame
-    """See `ReplicaUpdates.with_departing`."""
+    """All replicas, with those released in this round still delete pending, so that they can send their last messages."""
     transitions: DataFrame
     """All status transitions of the round."""
 

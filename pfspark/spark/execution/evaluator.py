@@ -15,6 +15,7 @@ from pyspark.sql import DataFrame, SparkSession
 from pyspark.sql import functions as F
 from pyspark.sql.types import StructType
 
+from pfspark.aliases import WithAliases
 from pfspark.spark.data import limits
 from pfspark.spark.data.arrow_keys import semi_join
 from pfspark.spark.data.conversion import Session
@@ -38,8 +39,12 @@ EAGER_ROWS = 2_000
 """Maximum rows of each input of a query that is computed at once, rather than returned as a lazy plan."""
 
 
-class Evaluator:
-    """Runs graphs whose inputs are `Relation.node` values. Spark is started when the first step needs it."""
+class Evaluator(WithAliases):
+    """Runs graphs whose inputs are `Relation.node` values. Spark is started when the first step needs it.
+
+    The `run` methods and `plan` turn a node into a `Relation`. The `dataframe` methods hand a result to Spark's own API, and
+    `collect`, `pages` and `records` bring it to the driver.
+    """
 
     def __init__(self, spark: Session, materializer: Materializer = CHECKPOINTS) -> None:
         """`spark` is a session or a function that starts one."""
@@ -96,44 +101,41 @@ class Evaluator:
         schema = schema_of(node(output))
         return Relation(build, schema=schema, scratch=[item for each in _inputs(output) for item in each.scratch])
 
-    def dataframe(self, relation: Relation) -> DataFrame:
-        """Return a DataFrame in the user's session. `leases` decides how long its scratch data is kept."""
-        leases.retain(self.materializer, relation.scratch)
-        return rebound(relation.frame(self.spark), self.spark)
-
-    def query(self, output: DataFrame) -> DataFrame:
-        """Return a node as a `dataframe`. It is a lazy plan, unless the inputs are so small that planning it would cost more."""
-        is_tiny = all(each.is_cached and each.estimated_rows <= EAGER_ROWS for each in _inputs(output))
-        return self.dataframe(self.run(output) if is_tiny else self.plan(output))
-
-    def frame(self, relation: Relation) -> DataFrame:
-        """Return a relation as a DataFrame to be written, in the session that suits its size."""
-        return self.materializer.in_session(self.spark, relation.frame, relation.estimated_rows)
-
-    def lookup_frame(self, relation: Relation) -> DataFrame:
-        """Return a relation as a DataFrame of which only a few rows are needed, whatever its size."""
-        return self.materializer.in_session(self.spark, relation.frame, 0)
-
-    def writable(self, relation: Relation) -> pa.Table | DataFrame:
-        """Return a relation in the form in which to append it: its cached rows, which may need no Spark, or else `frame`."""
-        return relation.rows if relation.is_cached else self.frame(relation)
-
-    def view(self, output: DataFrame) -> Relation:
+    def run_or_plan(self, output: DataFrame) -> Relation:
         """Materialize a node if all its inputs are cached. Otherwise return its plan, into which filters can be pushed."""
         return self.run(output) if all(each.is_cached for each in _inputs(output)) else self.plan(output)
 
-    def spilled(self, relation: Relation) -> Relation:
+    def user_dataframe(self, result: Relation | DataFrame) -> DataFrame:
+        """Return a relation or a node as a DataFrame in the user's session. `leases` decides how long its scratch data is kept.
+
+        A node stays a lazy plan, unless its inputs are so small that planning it would cost more than computing it.
+        """
+        if not isinstance(result, Relation):
+            is_tiny = all(each.is_cached and each.estimated_rows <= EAGER_ROWS for each in _inputs(result))
+            result = self.run(result) if is_tiny else self.plan(result)
+        leases.retain(self.materializer, result.scratch)
+        return rebound(result.frame(self.spark), self.spark)
+
+    def sized_dataframe(self, relation: Relation, *, expect_few: bool = False) -> DataFrame:
+        """Return a relation as a DataFrame in the session that suits its size, or a small result if only few rows are needed."""
+        return self.materializer.in_session(self.spark, relation.frame, 0 if expect_few else relation.estimated_rows)
+
+    def rows_to_append(self, relation: Relation) -> pa.Table | DataFrame:
+        """Return a relation's cached rows, which can be appended without Spark, or else its `sized_dataframe`."""
+        return relation.rows if relation.is_cached else self.sized_dataframe(relation)
+
+    def move_to_executors(self, relation: Relation) -> Relation:
         """Move rows from the driver to the executors."""
         materialized = self.materializer.keep(relation.frame(self.spark))
         return Relation(
             lambda _spark: materialized.frame, schema=relation.schema, count=materialized.rows, scratch=[materialized]
         )
 
-    def spooled(self, rows: Iterator[Mapping[str, Any]], schema: StructType | str) -> Relation:
+    def from_records(self, rows: Iterator[Mapping[str, Any]], schema: StructType | str) -> Relation:
         """Collect any number of rows that the driver produces. Only the first page stays there."""
         collected = Relation.of(list(islice(rows, PAGE_ROWS)), schema)
         while page := list(islice(rows, limits.MAX_ROWS)):
-            collected = collected.union(self.spilled(Relation.of(page, schema)))
+            collected = collected.union(self.move_to_executors(Relation.of(page, schema)))
         return collected
 
     def cache_if_small(self, relation: Relation, *, expect_few: bool = False) -> Relation:
@@ -141,10 +143,14 @@ class Evaluator:
         return self.cache_all_if_small({"rows": relation}, expect_few=expect_few)["rows"]
 
     def cache_all_if_small(self, relations: Mapping[str, Relation], *, expect_few: bool = False) -> dict[str, Relation]:
-        """Do the same for several relations, which share their queries. See `fetch_all_if_small`."""
+        """Return each lazy relation as cached rows if it is within the limits. The relations share their queries."""
         attempts = {name: relation.try_fetch() for name, relation in relations.items() if relation.count is None}
         cached = {name: result for name, result in attempts.items() if isinstance(result, Relation)}
-        frames = {name: self.lookup_frame(relations[name]) for name in attempts if attempts[name] is Unfetched.NEEDS_SPARK}
+        frames = {
+            name: self.sized_dataframe(relations[name], expect_few=True)
+            for name in attempts
+            if attempts[name] is Unfetched.NEEDS_SPARK
+        }
         for name, rows in fetch_all_if_small(frames, expect_few=expect_few).items() if frames else ():
             cached[name] = Relation.of(rows, relations[name].columns)
         return {**relations, **cached}

@@ -49,7 +49,7 @@ class RoundProgress:
     """Follows the steps of one round, which run in several threads, and refreshes a display from another thread."""
 
     def __init__(self, display: Display, *, may_wait: bool) -> None:
-        """See `reporting`."""
+        """If the caller `may_wait` for work first, jobs count only once a round has begun."""
         self._display, self._may_wait = display, may_wait
         self._round, self._last_phase, self._done = "round", "prepare", 0
         self._running: list[str] = []

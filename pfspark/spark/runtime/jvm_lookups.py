@@ -26,7 +26,7 @@ def cache_lookups(jvm: JVMView) -> None:
 
 
 def cache_lookups_in_own_threads(jvm: JVMView) -> None:
-    """Do the same for the gateway of a supplied session, but only in pfspark's threads. Users may add classes at any time."""
+    """Make a supplied session's gateway look up each name once, but only in pfspark's threads. Users may add classes later."""
     if type(jvm) is JVMView:
         cached = object.__new__(_View)
         cached.__dict__ = vars(jvm).copy()

@@ -22,7 +22,6 @@ from typing import NamedTuple
 from pfspark.errors import LakeError
 from pfspark.model.schemas import OPTIONAL_TABLES
 from pfspark.storage.delta.delta_log import LAST_CHECKPOINT, LOG, SYNCED, Log, hinted_checkpoint, list_names, read_commit, size_of
-from pfspark.storage.delta.table_io import TableIO
 from pfspark.storage.recovery import durability
 from pfspark.storage.rounds.ledger import LEDGER
 from pfspark.storage.sidecars.locks import UNKNOWN_VERSION, append_lock
@@ -57,11 +56,6 @@ class FileCopy:
 
     source: Path
     target: Path
-
-    @classmethod
-    def between(cls, source: TableIO, target: TableIO) -> FileCopy | None:
-        """Return the copy from one lake into another, or None if only their rows can be copied (`backup_rows`)."""
-        return None if source.local_dir is None or target.local_dir is None else cls(source.local_dir, target.local_dir)
 
     def prepare(self) -> bool:
         """Create the target. Return False unless it is new or empty, or holds a complete or an interrupted backup."""

@@ -34,13 +34,13 @@ BODY_KEY = ["hash", "at"]
 
 def prepare(source: Tables, target: Tables, identity: str) -> bool:
     """Create the tables of a backup, or complete them. Return False if the target has tables that are no backup of this lake."""
-    if not table_creation.exists(target, LEDGER):
-        if any(table_creation.exists(target, name) for name in TABLES):
+    if not target.log.exists(LEDGER):
+        if any(target.log.exists(name) for name in TABLES):
             return False
         copy_access.create_backup_directory(source, target)
         table_creation.prepare_location(target)
         table_creation.create_like(target, LEDGER, source, {SOURCE_PROPERTY: identity})
-    if target.properties(LEDGER).get(SOURCE_PROPERTY) != identity:
+    if target.log.properties(LEDGER).get(SOURCE_PROPERTY) != identity:
         return False
     table_creation.add_tables(target, TABLES)
     return True
@@ -48,7 +48,7 @@ def prepare(source: Tables, target: Tables, identity: str) -> bool:
 
 def has_other_edits(source: Snapshot, target: Tables) -> bool:
     """Return whether the target has an edit that the source lacks."""
-    return _any(absent_rows("edits", target.read_raw("edits"), source.read("edits")))
+    return _any(absent_rows("edits", target.reader.read_raw("edits"), source.read("edits")))
 
 
 def copy(source: Snapshot, target: Tables, writer: LedgerWriter, previous: LedgerRow | None) -> list[str]:
@@ -61,9 +61,9 @@ def copy(source: Snapshot, target: Tables, writer: LedgerWriter, previous: Ledge
     began, row, after = datetime.now(UTC), source.row, previous.round - 1 if previous else 0
     if previous:
         writer.undo_interrupted_backup(previous)
-    new_bodies = source.read("content").join(_bodies(target.read_raw("content")), _same_body(), "left_anti")
+    new_bodies = source.read("content").join(_bodies(target.reader.read_raw("content")), _same_body(), "left_anti")
     if _any(new_bodies):
-        target.append("content", new_bodies)
+        target.writer.append("content", new_bodies)
     # `edits` comes last, after the stores and the bodies to which it refers.
     names = sorted({*USER_TABLES} - {"content"}, key=lambda name: name == "edits")
     versions = {name: _copy_user_table(source, target, name, previous) for name in names}
@@ -71,16 +71,16 @@ def copy(source: Snapshot, target: Tables, writer: LedgerWriter, previous: Ledge
     written = _written_tables(source, new_rounds, is_first=previous is None)
     for name, is_rewritten in written.items():
         if is_rewritten:
-            target.save(name, source.read(name), "overwrite", {})
+            target.writer.save(name, source.read(name), "overwrite", {})
         else:
-            target.append(name, source.read(name).where(F.col("round") > after))
+            target.writer.append(name, source.read(name).where(F.col("round") > after))
     copied = replace(
         row, round=row.round + 1, kind=RoundKind.COPIED, writer=writer.name, turns={}, began=began, ended=datetime.now(UTC),
-        versions=target.versions(row.versions.keys() & {*ROUND_TABLES, "content"}) | versions,
+        versions=target.log.versions(row.versions.keys() & {*ROUND_TABLES, "content"}) | versions,
         cursors={**row.cursors, "edits": versions["edits"]}, counts={}, restored=(), facts={},
     ).sealed(row.digest)  # fmt: skip
-    rows = new_rounds.unionByName(target.to_dataframe(LEDGER, rows_of(LEDGER, [copied.to_dict()]), None))
-    target.save(LEDGER, rows, "overwrite", {"replaceWhere": f"round > {after}"})
+    rows = new_rounds.unionByName(target.writer.to_dataframe(LEDGER, rows_of(LEDGER, [copied.to_dict()]), None))
+    target.writer.save(LEDGER, rows, "overwrite", {"replaceWhere": f"round > {after}"})
     # These come last, so that an interruption leaves no row that refers to an edit which the backup lacks.
     written |= {name: _copy_optional_table(source, target, name) for name in OPTIONAL_TABLES}
     return [name for name, is_rewritten in written.items() if is_rewritten and previous]
@@ -88,12 +88,12 @@ def copy(source: Snapshot, target: Tables, writer: LedgerWriter, previous: Ledge
 
 def prune(source: Snapshot, target: Tables, replaced: Sequence[str] = ()) -> None:
     """Delete the bodies that the source no longer has, and vacuum `content` and the `replaced` tables."""
-    deleted = target.read_raw("content").select(*BODY_KEY).join(_bodies(source.read("content")), _same_body(), "left_anti")
+    deleted = target.reader.read_raw("content").select(*BODY_KEY).join(_bodies(source.read("content")), _same_body(), "left_anti")
     if _any(deleted):
-        target.delete_matching("content", deleted.distinct(), "true")
+        target.writer.delete_matching("content", deleted.distinct(), "true")
     # Delta keeps the files of deleted and replaced rows until a VACUUM after their retention. A first write leaves none behind.
-    for name in [*["content"] * (target.version("content") > 1), *replaced, *[LEDGER] * bool(replaced)]:
-        if not target.optimize_and_vacuum(name, optimize=False):
+    for name in [*["content"] * (target.log.version("content") > 1), *replaced, *[LEDGER] * bool(replaced)]:
+        if not target.compactor.optimize_and_vacuum(name, optimize=False):
             logger.info("Table %s of the backup keeps its unused files until its catalog vacuums it.", name)
 
 
@@ -104,21 +104,21 @@ def _copy_user_table(source: Snapshot, target: Tables, name: str, previous: Ledg
     also pending in the backup.
     """
     source_pinned = source.row.cursors["edits"] if name == "edits" else source.row.versions[name]
-    source_ingested = min(source.tables.last_equivalent_version(name, source_pinned), source.user_table_versions[name])
+    source_ingested = min(source.tables.log.last_equivalent_version(name, source_pinned), source.user_table_versions[name])
     ingested_rows = replace(source, user_table_versions={name: source_ingested}).read(name)
     if previous is None:
-        target.save(name, ingested_rows, "overwrite", {})
-        target_latest = target_ingested = target.version(name)
+        target.writer.save(name, ingested_rows, "overwrite", {})
+        target_latest = target_ingested = target.log.version(name)
     else:
-        target_latest = target_ingested = target.version(name)
+        target_latest = target_ingested = target.log.version(name)
         # An earlier or interrupted backup may have copied rows that are still pending. The rows ingested by then precede them.
         while target_ingested > previous.versions[name] and _any(
-            absent_rows(name, target.read_raw(name, target_ingested), ingested_rows)
+            absent_rows(name, target.reader.read_raw(name, target_ingested), ingested_rows)
         ):
             target_ingested -= 1
         if target_ingested == target_latest:
             _append_absent(target, name, ingested_rows)
-            target_latest = target_ingested = target.version(name)
+            target_latest = target_ingested = target.log.version(name)
     if target_ingested < target_latest or source_ingested < source.user_table_versions[name]:
         _append_absent(target, name, source.read(name))
         table_creation.retain_versions(target, name)
@@ -136,16 +136,16 @@ def _copy_optional_table(source: Snapshot, target: Tables, name: str) -> bool:
     elif not table_creation.has_optional(target, name):
         return False
     rows = source.read(name)
-    if is_replaced := _any(absent_rows(name, target.read_raw(name), rows)):
-        target.save(name, rows, "overwrite", {})
+    if is_replaced := _any(absent_rows(name, target.reader.read_raw(name), rows)):
+        target.writer.save(name, rows, "overwrite", {})
     else:
         _append_absent(target, name, rows)
     return is_replaced
 
 
 def _append_absent(target: Tables, name: str, rows: DataFrame) -> None:
-    if _any(absent := absent_rows(name, rows, target.read_raw(name))):
-        target.append(name, absent)
+    if _any(absent := absent_rows(name, rows, target.reader.read_raw(name))):
+        target.writer.append(name, absent)
 
 
 def _written_tables(source: Snapshot, rounds: DataFrame, *, is_first: bool) -> dict[str, bool]:

@@ -48,7 +48,7 @@ PARALLEL_READ_FILES, THREADS = 16, min(os.cpu_count() or 2, 8)
 TARGET_FILE_SIZE = 2**20
 """Target file size of `compact`. Larger files are left alone, because every replaced file stays for the retained history."""
 MAINTAINED_FILE_SIZE = 2**24
-"""The same for `optimize_and_vacuum`, which runs far less often."""
+"""Target file size of `optimize_and_vacuum`. It can be larger, because that runs far less often."""
 LARGE_FILE_SIZE = 2**22
 """The size from which maintenance leaves a file of bodies alone, and Spark any file."""
 LEDGER_ROW_GROUP_ROWS = 2_000

@@ -13,10 +13,10 @@ import pyarrow.parquet as pq
 
 from pfspark.spark.data.conversion import arrow_schema_of, schema_of
 from pfspark.spark.data.relation import Relation
+from pfspark.storage.backends.backend import Backend
 from pfspark.storage.delta import delta_rs
 from pfspark.storage.delta.delta_log import Log
 from pfspark.storage.delta.fallback import attempt
-from pfspark.storage.delta.table_io import TableIO
 from pfspark.storage.failures import write_error
 from pfspark.storage.recovery import log_files
 from pfspark.storage.sidecars.locks import append_lock
@@ -25,36 +25,28 @@ QUARANTINE = "_damaged"
 """The directory in `content` to which corrupt files are moved. Delta's VACUUM skips names that start with an underscore."""
 
 
-def damaged(tables: TableIO, reported: str) -> list[str]:
+def damaged(tables: Backend, reported: str) -> list[str]:
     """Return the data files that cannot be read, including the one that a query `reported`.
 
     Spark stops at the first damaged file, so all others are read here, one row group at a time.
     """
-    files = _data_files(tables).items()
+    files = tables.recovery.content_files().items()
     return sorted(name for name, path in files if path.name == reported or any(rows is None for rows in _row_groups(path)))
 
 
-def remove(tables: TableIO, names: Collection[str], salvage: Callable[[Relation], None]) -> None:
+def remove(tables: Backend, names: Collection[str], salvage: Callable[[Relation], None]) -> None:
     """Pass each readable row group of these files to `salvage`, and then take the files out of the table.
 
     Raises:
         LakeError: If the table cannot be written.
     """
-    assert tables.local_dir is not None
-    files = [path for name, path in _data_files(tables).items() if name in names]
+    files = [path for name, path in tables.recovery.content_files().items() if name in names]
     for rows in (rows for path in files for rows in _row_groups(path) if rows is not None):
         salvage(Relation.of(rows, schema_of("content")))
     try:
-        _drop(tables.local_dir, files)
+        _drop(tables.recovery.directory, files)
     except OSError as error:
         raise write_error(tables.where, "content", error) from error
-
-
-def _data_files(tables: TableIO) -> dict[str, Path]:
-    if tables.local_dir is None:
-        return {}
-    log = Log.tail(tables.local_dir / "content")
-    return {name: log.table / name for name in log.data_files(log.latest)}
 
 
 def _row_groups(path: Path) -> Iterator[pa.Table | None]:

@@ -87,14 +87,14 @@ class MountedFiles(LakeFiles):
         self._descriptors = SharedDescriptors()
 
     def status(self, path: str) -> Status | None:
-        """See `LakeFiles`."""
+        """Return the size and the time of a file, or None if it does not exist."""
         with self._accessing(path) as file:
             status = os.stat(file)
             return Status(status.st_size, status.st_mtime_ns)
         return None
 
     def names(self, directory: str) -> list[str]:
-        """See `LakeFiles`."""
+        """List a directory, and report each entry as progress. A missing one is empty."""
         names = []
         with self._accessing(directory) as path, os.scandir(path) as entries:
             for entry in entries:
@@ -148,14 +148,14 @@ class HadoopFiles(LakeFiles):
         return self._hadoop.file_system(self.root)
 
     def status(self, path: str) -> Status | None:
-        """See `LakeFiles`."""
+        """Return the size and the time of an object, or None if it does not exist."""
         with self._accessing(path) as file:
             status = self._file_system.getFileStatus(file)
             return Status(status.getLen(), status.getModificationTime())
         return None
 
     def names(self, directory: str) -> list[str]:
-        """See `LakeFiles`."""
+        """List the objects under a prefix. A missing one is empty."""
         with self._accessing(directory) as path:
             return self._hadoop.names(self._file_system.listStatus(path))
         return []

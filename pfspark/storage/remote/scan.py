@@ -86,15 +86,15 @@ class RemoteScan(Relation):
         self._selection, self._direct, self._is_staged = selection, direct, is_staged
 
     def select(self, schema: StructType) -> Relation:
-        """See `Relation`."""
+        """Keep only the columns of `schema`, so that the others are not transferred."""
         return self if schema == self.schema else RemoteScan(self._selection, self._direct.select(schema), self._is_staged)
 
     def where(self, condition: Condition) -> Relation:
-        """See `Relation`."""
+        """Return the rows that meet a condition, which also skips files and row groups."""
         return RemoteScan(self._selection.where(condition(pc.field)), self._direct.where(condition), self._is_staged)
 
     def batches(self, spark: SparkSession) -> Iterator[Relation]:
-        """See `Relation`."""
+        """Yield the rows in parts if the driver stages them, which limits the temporary space."""
         if not self._is_staged(spark):
             yield self
             return

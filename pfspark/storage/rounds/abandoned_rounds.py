@@ -18,7 +18,7 @@ from pfspark.errors import LakeError
 from pfspark.model.constants import RoundKind
 from pfspark.rules.dataframe_ops import union_all
 from pfspark.spark.data.conversion import to_records
-from pfspark.storage.delta.table_io import TableIO
+from pfspark.storage.backends.backend import Backend
 from pfspark.storage.failures import SPARK_ERRORS
 from pfspark.storage.rounds.ledger import ROUND_TABLES, LedgerRow
 from pfspark.storage.rounds.ledger_scans import columns_on_driver, list_opened_rounds, opened_rounds
@@ -63,22 +63,22 @@ def _written_by_others(previous: Snapshot, versions: Mapping[str, int], appended
     def has_other_commits(name: str) -> bool:
         before = previous.row.versions.get(name, INITIAL_VERSION)
         others = versions[name] - before - (name in appended)
-        return others != 0 and others != previous.tables.maintenance_commits(name, before, versions[name])
+        return others != 0 and others != previous.tables.log.maintenance_commits(name, before, versions[name])
 
     return {name: versions[name] for name in ROUND_TABLES if name in versions and has_other_commits(name)}
 
 
-def _search(tables: TableIO, versions: Mapping[str, int]) -> list[AbandonedRows]:
+def _search(tables: Backend, versions: Mapping[str, int]) -> list[AbandonedRows]:
     """Count the rows under `opened` rounds at these table versions, on the driver where possible."""
     names = [name for name in ROUND_TABLES if versions.get(name, INITIAL_VERSION) != INITIAL_VERSION]
-    opened = list_opened_rounds(tables) if names and tables.is_read_on_driver else None
+    opened = list_opened_rounds(tables) if names and tables.driver.is_available else None
     found, frames = list[AbandonedRows](), []
     for name in names:
         if opened is not None and (rows := columns_on_driver(tables, name, ["round"], versions[name])) is not None:
             counts = zip(*(each.to_pylist() for each in rows["round"].value_counts().flatten()), strict=True)
             found += (AbandonedRows(name, number, count) for number, count in counts if number in opened)
         else:
-            frames.append(tables.read_deferred(name, versions[name]).select(F.lit(name).alias("table"), "round"))
+            frames.append(tables.reader.read_deferred(name, versions[name]).select(F.lit(name).alias("table"), "round"))
     if frames:
         stored = union_all(*frames).groupBy("table", "round").agg(F.count("*").alias("rows"))
         found += (AbandonedRows(**row) for row in to_records(stored.join(opened_rounds(tables), "round", "left_semi")))

@@ -26,6 +26,8 @@ undeletions, and format 6 no blocks (`model.blocks`). These three need no migrat
 next write, and the first committed round upgrades the lake.
 """
 LEDGER = "rounds"
+TXN_APP_ID = "pfspark"
+"""The `txnAppId` under which round numbers are recorded in the Delta logs."""
 
 ROUND_TABLES = tuple(name for name, table in TABLES.items() if "round" in table.names and name != LEDGER)
 """The tables that rounds write. Users write all others, at any time."""

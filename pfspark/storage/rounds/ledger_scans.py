@@ -15,8 +15,8 @@ from pyspark.sql import functions as F
 
 from pfspark.model.constants import RoundKind
 from pfspark.spark.data.conversion import to_arrow, to_arrow_together
+from pfspark.storage.backends.backend import Backend
 from pfspark.storage.delta import delta_rs
-from pfspark.storage.delta.table_io import TableIO
 from pfspark.storage.rounds.ledger import LEDGER, parse_restored
 from pfspark.storage.rounds.ledger_summary import LedgerSummary
 
@@ -24,18 +24,18 @@ MAX_OPENED = 10_000
 """The maximum number of `opened_rounds` that a query returns to the driver. If there are more, readers join with the ledger."""
 
 
-def columns_on_driver(tables: TableIO, name: str, columns: Sequence[str], version: int | None = None) -> pa.Table | None:
+def columns_on_driver(tables: Backend, name: str, columns: Sequence[str], version: int | None = None) -> pa.Table | None:
     """Read some narrow columns of all rows of a table, or return None if Spark is required."""
-    fits = tables.is_within(name, version, delta_rs.IN_MEMORY_ROWS, sys.maxsize)
-    return tables.arrow(name, version, columns=columns) if fits else None
+    fits = tables.driver.is_within(name, version, delta_rs.IN_MEMORY_ROWS, sys.maxsize)
+    return tables.driver.arrow(name, version, columns=columns) if fits else None
 
 
-def opened_rounds(tables: TableIO) -> DataFrame:
+def opened_rounds(tables: Backend) -> DataFrame:
     """Return the numbers that writers have claimed, and under which no row is committed, in the column `round`."""
-    return tables.read_ledger().where(F.col("kind") == RoundKind.OPENED).select("round")
+    return tables.reader.read_ledger().where(F.col("kind") == RoundKind.OPENED).select("round")
 
 
-def list_opened_rounds(tables: TableIO) -> frozenset[int] | None:
+def list_opened_rounds(tables: Backend) -> frozenset[int] | None:
     """Return the `opened_rounds`, or None if Spark must read them and there are more than `MAX_OPENED`."""
     if (ledger := columns_on_driver(tables, LEDGER, ["round", "kind"])) is not None:
         return frozenset(ledger["round"].filter(pc.equal(ledger["kind"], RoundKind.OPENED)).drop_null().to_pylist())
@@ -43,7 +43,7 @@ def list_opened_rounds(tables: TableIO) -> frozenset[int] | None:
     return frozenset(numbers.drop_null().to_pylist()) if len(numbers) <= MAX_OPENED else None
 
 
-def summarize(tables: TableIO, last: int) -> LedgerSummary:
+def summarize(tables: Backend, last: int) -> LedgerSummary:
     """Compute the summary of the rounds up to `last`, except for its `lake` and its `abandoned` rounds.
 
     The Arrow version lets commands that need no JVM open a backup, or a lake that an earlier release wrote last.
@@ -51,7 +51,9 @@ def summarize(tables: TableIO, last: int) -> LedgerSummary:
     if (ledger := columns_on_driver(tables, LEDGER, ["round", "kind", "turns", "restored"])) is not None:
         kinds, times, restores = _aggregate(ledger.filter(pc.less_equal(ledger["round"], last)))
     else:
-        kinds, times, restores = to_arrow_together(_aggregate_with_spark(tables.read_ledger().where(F.col("round") <= last)))
+        kinds, times, restores = to_arrow_together(
+            _aggregate_with_spark(tables.reader.read_ledger().where(F.col("round") <= last))
+        )
     last_of_kind = {row["kind"]: row["round_max"] for row in kinds.to_pylist() if row["kind"] != RoundKind.OPENED}
     org_times = sorted(times.to_pylist(), key=itemgetter("round_max"))
     return LedgerSummary(

@@ -8,27 +8,23 @@ import socket
 import time
 import uuid
 from collections.abc import Callable, Iterable
-from contextlib import suppress
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from enum import StrEnum
-from pathlib import Path
-from typing import TYPE_CHECKING, BinaryIO
+from typing import TYPE_CHECKING
 
 from pfspark.errors import LakeError, OtherWriterError, PfsparkError
 from pfspark.model.constants import RoundKind
 from pfspark.spark.data.conversion import rows_of, to_records
-from pfspark.storage.delta.delta_log import commit_name
-from pfspark.storage.delta.fallback import DeltaRsUnsupportedError
-from pfspark.storage.delta.table_io import MAX_ATTEMPTS, TXN_APP_ID, TableIO
+from pfspark.storage.backends.backend import Backend
+from pfspark.storage.backends.spark.commits import MAX_ATTEMPTS
+from pfspark.storage.backends.table_rows import conform
 from pfspark.storage.failures import SPARK_ERRORS, damage_error, short_cause
-from pfspark.storage.recovery import damage, durability
-from pfspark.storage.rounds import abandoned_rounds
-from pfspark.storage.rounds.ledger import LEDGER, REWRITTEN_TABLES, ROUND_TABLES, LedgerRow
+from pfspark.storage.rounds import abandoned_rounds, ledger_queries
+from pfspark.storage.rounds.ledger import LEDGER, REWRITTEN_TABLES, ROUND_TABLES, TXN_APP_ID, LedgerRow
 from pfspark.storage.rounds.ledger_summary import LedgerSummary
 from pfspark.storage.sidecars import locks
-from pfspark.storage.sidecars.locks import open_lock_file, parse_ledger_version, try_lock, unlock
-from pfspark.storage.sidecars.sidecar_files import WRITER_LOCK
+from pfspark.storage.sidecars.writer_lock import Claim
 
 if TYPE_CHECKING:
     import pyarrow as pa
@@ -39,7 +35,7 @@ logger = logging.getLogger(__name__)
 
 MAX_WAIT = timedelta(minutes=10)
 """How long maintenance and other writers wait for each other. Without locks, this also ends the claim of a killed rewrite."""
-LOCK_POLL_S, LEDGER_POLL_S = 0.1, 3.0
+LEDGER_POLL_S = 3.0
 
 
 class Purpose(StrEnum):
@@ -58,64 +54,24 @@ class YieldedToMaintenanceError(OtherWriterError):
 class LedgerWriter:
     """The single writer that runs rounds on a lake."""
 
-    def __init__(self, tables: TableIO, load_snapshot: Callable[[], Snapshot], purpose: Purpose = Purpose.ROUNDS) -> None:
-        """Take the writer lock if the lake is local. `load_snapshot` returns the lake's latest snapshot.
+    def __init__(self, tables: Backend, load_snapshot: Callable[[], Snapshot], purpose: Purpose = Purpose.ROUNDS) -> None:
+        """Take the writer lock if the lake has one. `load_snapshot` returns the lake's latest snapshot.
 
         Raises:
             OtherWriterError: If another writer holds the lock: immediately, or after `MAX_WAIT` while `maintain` is running.
         """
         self._tables, self._load_snapshot, self._purpose = tables, load_snapshot, purpose
-        self._lock: BinaryIO | None = None
         self.name = f"{socket.gethostname()[:40]}:{os.getpid()}:{uuid.uuid4().hex[:12]}{purpose}"
         self.last: LedgerRow | None = None
         """The last ledger row, or None if it is unknown."""
         self._snapshot: Snapshot | None = None
         """The snapshot of `last`, from `open` on."""
-        if tables.local_dir is not None:
-            self._lock = open_lock_file(tables.local_dir / WRITER_LOCK)
-            try:
-                self._acquire(self._lock, tables.local_dir)
-            except BaseException:
-                self._lock.close()
-                raise
-            self.check_lock()
-            self._update_lock_file(parse_ledger_version(self._lock.read(200)))
-
-    def _acquire(self, file: BinaryIO, lake_dir: Path) -> None:
-        """Take the writer lock, or raise `OtherWriterError`. While maintenance is running, wait up to `MAX_WAIT` for the lock."""
-        if try_lock(file, lake_dir):
-            return
-        deadline, runs_rounds = time.monotonic() + MAX_WAIT.total_seconds(), self._purpose == Purpose.ROUNDS
-        holder = os.pread(file.fileno(), 200, 0).decode("utf-8", "replace").partition("\n")[0] or "unknown"
-        with locks.reporting_long_wait(f"{'maintenance' if runs_rounds else 'rounds'} in {lake_dir} (process {holder})"):
-            while True:
-                may_wait = locks.is_maintenance_announced(lake_dir) and time.monotonic() < deadline
-                if try_lock(file, lake_dir):
-                    return
-                if not may_wait:
-                    raise OtherWriterError(
-                        f"Another writer is running rounds in {lake_dir} (host and process: {holder}). Wait for it to finish, "
-                        "or stop it. You can still query the lake and submit edits."
-                    )
-                if runs_rounds:
-                    locks.ask_maintenance_to_pause(lake_dir)
-                time.sleep(LOCK_POLL_S)
+        self._lock = tables.sidecars.writer_lock(Claim(self.name.rsplit(":", 1)[0], purpose == Purpose.ROUNDS, MAX_WAIT))
 
     def check_lock(self) -> None:
-        """Raise `OtherWriterError` if the locked file was deleted or replaced.
-
-        The directory may then hold a different lake, which another writer could be using.
-        """
-        lake_dir = self._tables.local_dir
-        if self._lock is None or lake_dir is None:
-            return
-        with suppress(OSError):
-            if os.path.samestat(os.fstat(self._lock.fileno()), os.stat(lake_dir / WRITER_LOCK)):
-                return
-        raise OtherWriterError(
-            f"The writer's lock file in {lake_dir} no longer exists: the lake was moved or replaced, or the file was deleted. "
-            "Nothing was written. Reopen the lake and try again."
-        )
+        """Raise `OtherWriterError` if the file of the writer lock was deleted or replaced."""
+        if self._lock is not None:
+            self._lock.require_in_place()
 
     def open(self) -> Snapshot:
         """Claim the next round number with an `opened` row, and return the resulting snapshot.
@@ -146,9 +102,9 @@ class LedgerWriter:
     def _claim_after(self, snapshot: Snapshot) -> Snapshot:
         """Make one attempt at `open`: check for damage, claim the next round number, and undo uncommitted rewrites."""
         previous = snapshot.row
-        if damaged_files := self._tables.damaged_log_files(LEDGER):  # otherwise the lost round numbers would be reused
+        if damaged_files := self._tables.log_checks.damaged_files(LEDGER):  # otherwise the lost round numbers would be reused
             raise damage_error(LEDGER, self._tables.where, damaged_files[0])
-        self._tables.check_ledger_rollback()
+        ledger_queries.check_rollback(self._tables)
         if previous.kind == RoundKind.COPIED:
             self.undo_interrupted_backup(previous)
         self._require_intact(previous)
@@ -160,30 +116,22 @@ class LedgerWriter:
         )  # fmt: skip
         opened = self.record(row)
         written = (name for name in REWRITTEN_TABLES if not snapshot.is_unwritten(name))
-        for name, version in self._tables.versions(written).items():
-            if version > previous.versions[name] and self._tables.was_rewritten(name, previous.versions[name]):
-                self._tables.require_writer_role(opened.round)
-                self._tables.restore_version(name, previous.versions[name])
+        for name, version in self._tables.log.versions(written).items():
+            if version > previous.versions[name] and self._tables.log.was_rewritten(name, previous.versions[name]):
+                ledger_queries.require_writer_role(self._tables, opened.round)
+                self._tables.writer.restore_version(name, previous.versions[name])
         return snapshot.after(opened)
 
     def undo_interrupted_backup(self, row: LedgerRow) -> None:
         """Remove the rows of later rounds that a repeated backup has copied. They would appear when their numbers are used."""
-        for name, version in self._tables.versions(row.versions.keys() & {*ROUND_TABLES}).items():
-            if version > row.versions[name] and version > self._tables.last_equivalent_version(name, row.versions[name]):
-                self._tables.restore_version(name, row.versions[name])
+        for name, version in self._tables.log.versions(row.versions.keys() & {*ROUND_TABLES}).items():
+            if version > row.versions[name] and version > self._tables.log.last_equivalent_version(name, row.versions[name]):
+                self._tables.writer.restore_version(name, row.versions[name])
 
     def _require_intact(self, row: LedgerRow) -> None:
         """Raise `DamageError` if a file that the round `row` depends on is missing or incomplete."""
-        tables = self._tables
-        if tables.local_dir is None:  # a round reads the other tables at their pinned versions, and fails if one is missing
-            # A round has just looked up `edits`. That version is too old only if another writer has committed a round since.
-            cursor = row.cursors["edits"]
-            is_behind = tables.last_seen_version("edits") < cursor and tables.version("edits") < cursor
-            found = [damage.Damage("edits", commit_name(cursor))] * is_behind
-        else:
-            found = [*damage.find(tables.local_dir, row), *filter(None, [damage.lost_ledger_commit(tables.local_dir, row)])]
-        for table, file in found:
-            raise damage_error(table, tables.where, file)
+        for table, file in self._tables.recovery.damage_before_round(row):
+            raise damage_error(table, self._tables.where, file)
 
     def record(self, row: LedgerRow) -> LedgerRow:
         """Append a row to the ledger, which commits its round.
@@ -196,10 +144,8 @@ class LedgerWriter:
         sealed = self._with_summary(row).sealed(last.digest if last else "")
         data = rows_of(LEDGER, [sealed.to_dict()])
         self.last = None
-        if tables.local_dir is not None:  # a pinned version may be that of a killed process or of an external writer
-            for name in row.versions:
-                durability.sync_if_behind(tables.local_dir / name)
-        if not (tables.uses_delta_rs and self._record_with_delta_rs(row, tables.conform(LEDGER, data, None))):
+        tables.commits.sync_other_writers(row.versions)
+        if not (tables.writer.appends_without_spark and self._record_without_spark(row, conform(LEDGER, data, None))):
             self._record_with_spark(row.round, data)
         self.last, self._snapshot = sealed, self._snapshot and self._snapshot.after(sealed)
         return sealed
@@ -214,19 +160,18 @@ class LedgerWriter:
         lake = previous.summary.lake or "".join(previous.ledger_rows([1], ["digest"])["digest"].drop_null().to_pylist()[:1])
         return replace(previous.summary.after(row), lake=lake, abandoned=abandoned_rounds.pinned_by(previous, row)).added_to(row)
 
-    def _record_with_delta_rs(self, row: LedgerRow, data: pa.Table) -> bool:
-        """Append a ledger row with delta-rs. Return False if Spark must write it instead."""
+    def _record_without_spark(self, row: LedgerRow, data: pa.Table) -> bool:
+        """Append a ledger row from the driver. Return False if Spark must write it instead."""
         tables = self._tables
-        try:
-            if row.kind == RoundKind.CREATED:  # no other writer can know the lake yet
-                tables.append_with_delta_rs(LEDGER, data, row.round)
-                return True
-            committed = tables.append_once(LEDGER, data, TXN_APP_ID, row.round)
-        except DeltaRsUnsupportedError:
+        if row.kind == RoundKind.CREATED:  # no other writer can know the lake yet
+            return tables.writer.try_append(LEDGER, data, row.round)
+        committed = tables.writer.try_append_once(LEDGER, data, row.round)
+        if committed is None:
             return False
         if not committed:
             raise self._conflict_error(row.round)
-        self._update_lock_file(tables.version(LEDGER))
+        if self._lock is not None:
+            self._lock.record_ledger_version(tables.log.version(LEDGER))
         return True
 
     def _record_with_spark(self, round: int, data: pa.Table) -> None:
@@ -236,7 +181,7 @@ class LedgerWriter:
         # Looking at the history instead saves nothing: the next transaction would then load the table's state, as this scan does.
         options = {"userMetadata": str(round), "txnAppId": TXN_APP_ID, "txnVersion": str(round)}
         try:
-            tables.save(LEDGER, tables.to_dataframe(LEDGER, data, None), "append", options)
+            tables.writer.save(LEDGER, tables.writer.to_dataframe(LEDGER, data, None), "append", options)
         except LakeError as error:
             if "Concurrent" in str(error.__cause__):
                 raise self._conflict_error(round, self._writers_of(round)) from error
@@ -245,22 +190,13 @@ class LedgerWriter:
             raise self._conflict_error(round, writers)
 
     def _writers_of(self, round: int) -> list[str]:
-        return [row["writer"] for row in to_records(self._tables.read_ledger().where(f"round = {round}").select("writer"))]
+        return [row["writer"] for row in to_records(self._tables.reader.read_ledger().where(f"round = {round}").select("writer"))]
 
     def forget_rounds(self, ledger_version: int) -> None:
         """Record in the lock file that a repair has ended the ledger at this version."""
-        self._update_lock_file(ledger_version)
-        if self._tables.local_dir is not None:
-            durability.flush([self._tables.local_dir / WRITER_LOCK])
-
-    def _update_lock_file(self, ledger_version: int) -> None:
-        """Write the lock holder and the latest ledger version to the lock file."""
-        with suppress(OSError):  # the commit is valid even if a full disk prevents this note
-            if self._lock is not None:
-                self._lock.seek(0)
-                self._lock.truncate()
-                self._lock.write(f"{self.name.rsplit(':', 1)[0]}\n{ledger_version}\n".encode())
-                self._lock.flush()
+        if self._lock is not None:
+            self._lock.record_ledger_version(ledger_version)
+            self._lock.sync()
 
     def _conflict_error(self, round: int, winners: Iterable[str] = ()) -> OtherWriterError:
         is_maintenance = any(each.endswith((Purpose.MAINTENANCE, Purpose.REWRITE)) for each in winners)
@@ -278,10 +214,9 @@ class LedgerWriter:
             except (PfsparkError, OSError, *SPARK_ERRORS) as error:
                 logger.info("Other writers may wait for the failed rewrite until it times out: %s", short_cause(error))
         self.last = None
-        lock_file, self._lock = self._lock, None
-        if lock_file is not None:
-            with suppress(OSError), lock_file:
-                unlock(lock_file)
+        lock, self._lock = self._lock, None
+        if lock is not None:
+            lock.release()
 
 
 def _is_rewriting(row: LedgerRow) -> bool:

@@ -11,7 +11,7 @@ from pfspark.spark.data.relation import Relation
 from pfspark.spark.execution.evaluator import Evaluator
 from pfspark.spark.jobs import labels
 from pfspark.spark.jobs.threads import inheriting_thread_pool
-from pfspark.storage.delta.table_io import TableIO
+from pfspark.storage.backends.backend import Backend
 from pfspark.storage.rounds.digests import Run, table_digests
 from pfspark.storage.rounds.ledger import HISTORY_TABLES, ROUND_TABLES
 
@@ -32,7 +32,7 @@ def row_counts(outputs: Mapping[str, Relation]) -> dict[str, int]:
 
 
 def append_round(
-    tables: TableIO, evaluator: Evaluator, number: int, outputs: Mapping[str, Relation], run: Run | None = None
+    tables: Backend, evaluator: Evaluator, number: int, outputs: Mapping[str, Relation], run: Run | None = None
 ) -> Appended:
     """Append materialized outputs under a round number. Executors write all rows that are not cached.
 
@@ -51,9 +51,9 @@ def append_round(
 
     def append(name: str) -> None:
         rows = non_empty[name]
-        uses_spark = rows.rows is None or not tables.uses_delta_rs
+        uses_spark = rows.rows is None or not tables.writer.appends_without_spark
         with labels.labelled(tables.spark, f"{label}: append: {name}") if uses_spark else nullcontext():
-            tables.append(name, rows.frame(tables.spark) if rows.rows is None else rows.rows, number)
+            tables.writer.append(name, rows.frame(tables.spark) if rows.rows is None else rows.rows, number)
 
     with inheriting_thread_pool(tables.session, WRITERS) as threads:
         appends = threads.map(append, non_empty)

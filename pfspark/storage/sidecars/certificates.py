@@ -11,7 +11,6 @@ from pathlib import Path
 from typing import Any
 from uuid import uuid4
 
-from pfspark.storage.delta.table_io import TableIO
 from pfspark.storage.sidecars.sidecar_files import CERTIFICATE
 
 
@@ -26,10 +25,8 @@ def save(lake_dir: Path, certificate: Mapping[str, Any], at: datetime) -> None:
             temporary.unlink()
 
 
-def load(tables: TableIO) -> dict[str, Any] | None:
+def load(lake_dir: Path) -> dict[str, Any] | None:
     """Return the stored certificate with its time in `at`, or None if it is missing or malformed."""
-    if (lake_dir := tables.local_dir) is None:
-        return None
     with suppress(OSError, ValueError, KeyError, AttributeError, TypeError):
         stored = json.loads((lake_dir / CERTIFICATE).read_text("utf-8"))
         checks = {str(id): None if rows is None else int(rows) for id, rows in stored["checks"].items()}

@@ -11,7 +11,6 @@ from pathlib import Path
 from typing import NamedTuple
 
 from pfspark.errors import LakeError
-from pfspark.storage.delta.table_io import TableIO
 from pfspark.storage.sidecars.locks import lock, open_lock_file, unlock
 from pfspark.storage.sidecars.sidecar_files import SYNC_LOCKS
 
@@ -28,31 +27,26 @@ def _path(lake_dir: Path, sync: str) -> Path:
 
 
 @contextmanager
-def announced(tables: TableIO, sync: str) -> Iterator[Callable[[], None]]:
+def announced(lake_dir: Path, sync: str) -> Iterator[Callable[[], None]]:
     """Lock a sync's presence file for the duration of the block, and yield a heartbeat function that updates the file's time.
 
     The lock that keeps other syncs out is not used for this, because a `probe` of that lock could make a starting sync fail.
     """
-    if tables.local_dir is None:
-        yield lambda: None
-        return
-    with open_lock_file(_path(tables.local_dir, sync)) as file:
-        lock(file, tables.local_dir, fcntl.LOCK_EX)
+    with open_lock_file(_path(lake_dir, sync)) as file:
+        lock(file, lake_dir, fcntl.LOCK_EX)
         try:
             yield lambda: os.utime(file.fileno())
         finally:
             unlock(file)
 
 
-def probe(tables: TableIO, sync: str) -> Presence | None:
-    """Return the presence of a sync, or None if the lake has no locks. This needs only read access."""
-    if tables.local_dir is None:
-        return None
+def probe(lake_dir: Path, sync: str) -> Presence:
+    """Return the presence of a sync. This needs only read access."""
     try:
-        with _path(tables.local_dir, sync).open("rb") as file:
+        with _path(lake_dir, sync).open("rb") as file:
             seen_at = datetime.fromtimestamp(os.fstat(file.fileno()).st_mtime, UTC)
             try:
-                lock(file, tables.local_dir, fcntl.LOCK_SH | fcntl.LOCK_NB)
+                lock(file, lake_dir, fcntl.LOCK_SH | fcntl.LOCK_NB)
             except BlockingIOError:
                 return Presence(True, seen_at)
             unlock(file)
@@ -63,7 +57,6 @@ def probe(tables: TableIO, sync: str) -> Presence | None:
         raise LakeError(f"Cannot read {error.filename}: {error.strerror}. Check its permissions.") from error
 
 
-def remove(tables: TableIO, sync: str) -> None:
+def remove(lake_dir: Path, sync: str) -> None:
     """Remove the file of a sync that is not running."""
-    if tables.local_dir is not None:
-        _path(tables.local_dir, sync).unlink(missing_ok=True)
+    _path(lake_dir, sync).unlink(missing_ok=True)

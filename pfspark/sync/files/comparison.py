@@ -58,14 +58,18 @@ class Comparison:
         self._large: dict[tuple[str, str], Read] = {}
         """The large files that were hashed, by pair and name. Their blocks are verified as they are stored."""
         self.unsaved = [Unsaved(each, name, stamp) for each in unread for name, stamp in listing.stamps[each].items()]
-        listed = evaluator.spooled((row for pair in sync.active.values() for row in self._listed(pair, unread)), plan.LISTING)
+        listed = evaluator.from_records(
+            (row for pair in sync.active.values() for row in self._listed(pair, unread)), plan.LISTING
+        )
         self.versions = self._read_versions()
         self.records = self._read_records(listed)
-        hashes = evaluator.spooled(self._hashes(evaluator.run(plan.unread(listed.node, records=self.records.node))), plan.HASHES)
+        hashes = evaluator.from_records(
+            self._hashes(evaluator.run(plan.unread(listed.node, records=self.records.node))), plan.HASHES
+        )
         if sync.patterns.dropped:
             self.records = sync.discard(self._changed_while_excluded(hashes), among=self.records)
         versions, records = self.versions.node, self.records.node
-        names = evaluator.spooled(self._file_names(evaluator.run(plan.contents(versions))), plan.NAMES)
+        names = evaluator.from_records(self._file_names(evaluator.run(plan.contents(versions))), plan.NAMES)
         named = plan.named(versions, names=names.node)
         deleted = plan.deleted_files(records, listing=listed.node)
         displaced = plan.displaced(deleted, named=named, versions=versions, records=records)

@@ -37,7 +37,7 @@ logger = logging.getLogger(__name__)
 
 
 class Files(Entries):
-    """See `Entries`."""
+    """The files in the directories that a pass synchronizes."""
 
     def __init__(
         self, sync: SyncPass, disk: Disk, listing: Listing, marker: Marker, originals: Originals, comparison: Comparison,
@@ -105,7 +105,9 @@ class Files(Entries):
         ids = {name: pair.id for name, pair in pairs.items()}
         rows = (each._asdict() | {"pair": ids.get(each.directory)} for each in (*self._comparison.unsaved, *appeared))
         deletions = sync.lookup.where(deletions, pair=sync.active.keys() - doubtful)
-        postponed = sync.evaluator.run(plan.unconfirmed(deletions.node, unsaved=sync.evaluator.spooled(rows, plan.UNSAVED).node))
+        postponed = sync.evaluator.run(
+            plan.unconfirmed(deletions.node, unsaved=sync.evaluator.from_records(rows, plan.UNSAVED).node)
+        )
         for row in sync.evaluator.records(postponed, ["pair", "identity"]):
             reason = f"its deletion is postponed, because it may now be {row['place']!r}, which is not synchronized"
             sync.leave_out(sync.active[row["pair"]], f"{row['identity']!r}: {reason}")

@@ -33,7 +33,7 @@ SETTLE_S = 3.0
 
 
 class DirectoryTarget(Target):
-    """See `Target`. A renamed directory shows as the move of its files."""
+    """A directory tree that is synchronized with folders. A renamed directory shows as the move of its files."""
 
     traits = Traits("directory", "file", "hash", counts_moves=False, deletes_containers=True, removes_first=True, has_names=True)
     temporary_errors = (RefusedError, UsageError)

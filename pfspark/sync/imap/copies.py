@@ -25,7 +25,7 @@ def read_copies(sync: SyncPass) -> Relation:
     mapping = sync.lookup.where(sync.mapping.stored, "hash", "identity", "is_mail")
     identities = evaluator.run(items.identities(mapping.node, versions=versions.node))
     unread = evaluator.run(items.unidentified(versions.node, identities=identities.node))
-    identities = identities.union(evaluator.spooled(_identify(sync, unread), identities.columns))
+    identities = identities.union(evaluator.from_records(_identify(sync, unread), identities.columns))
     identified = items.identified(versions.node, identities=identities.node)
     outputs = {"copies": items.copies(identified)}
     if sync.options.pushes:

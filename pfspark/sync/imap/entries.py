@@ -22,7 +22,7 @@ from pfspark.sync.target import Entries
 
 
 class Messages(Entries):
-    """See `Entries`."""
+    """The messages in the mailboxes that a pass synchronizes."""
 
     def __init__(self, sync: SyncPass, mailboxes: Mailboxes, pull: Pull) -> None:
         """Decide about the messages that a finished `pull` has not dealt with."""

@@ -233,7 +233,7 @@ class Pull:
         sync.record(cast(Decision, row) for row in recorded if row["is_posted"] and row["next_id"] != row["original_id"])
         self._links = self._links.union(Relation.of(recorded, plan.LINKS))
         if self._links.rows is None:  # the driver keeps no more than the cache limits allow
-            self._links = evaluator.spilled(self._links)
+            self._links = evaluator.move_to_executors(self._links)
 
     def _post(self, posts: list[tuple[JsonRecord, str]]) -> None:
         sync, now, rows = self._sync, datetime.now(UTC), []

@@ -30,7 +30,7 @@ REMOVING = " (being removed)"
 
 
 class ImapTarget(Target):
-    """See `Target`."""
+    """An IMAP account, whose mailboxes are synchronized with folders."""
 
     traits = Traits("mailbox", "email", "identity", counts_moves=True, deletes_containers=False, removes_first=False)
     temporary_errors = (ImapUnavailableError,)
@@ -93,7 +93,7 @@ class _MailboxTree(Tree):
         return survey
 
     def is_excluded(self, path: FolderPath, patterns: Sequence[str] | None = None) -> bool:
-        """See `Names.is_excluded`."""
+        """Return whether a folder or one of its ancestors matches one of the patterns, by default those of the pass."""
         return (self._names if patterns is None else replace(self._names, exclude=patterns)).is_excluded(path)
 
     def invalid(self, changed: Mapping[str, PairRecord]) -> Iterator[str]:

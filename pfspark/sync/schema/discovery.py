@@ -11,10 +11,11 @@ from pyspark.sql import SparkSession
 from pfspark.errors import LakeError, UsageError
 from pfspark.model.schemas import OPTIONAL_TABLES, TABLES
 from pfspark.spark.runtime.quiet_logging import suppress_error_logs
-from pfspark.storage import locations, scratch
+from pfspark.storage import locations
 from pfspark.storage.delta.quoting import identifier
 from pfspark.storage.failures import SPARK_ERRORS, error_text, is_missing, read_cause
 from pfspark.storage.rounds.ledger import LEDGER
+from pfspark.storage.sidecars.sidecar_files import SCRATCH_PREFIX
 from pfspark.storage.tables import Tables
 from pfspark.sync.table.log_files import escaped
 from pfspark.sync.table.user_table import TableName
@@ -59,7 +60,7 @@ class Schema:
 
     def is_lake_table(self, name: str) -> bool:
         """Return whether a table of this name in the schema is, or would be taken for, a part of the lake."""
-        is_reserved = name.lower() in (*TABLES, *OPTIONAL_TABLES) or name.startswith(scratch.PREFIX)
+        is_reserved = name.lower() in (*TABLES, *OPTIONAL_TABLES) or name.startswith(SCRATCH_PREFIX)
         return name == self.lake_directory or (self.is_lake and is_reserved)
 
 
@@ -72,7 +73,7 @@ def resolve_schema(lake: Tables, schema: str | os.PathLike[str]) -> Schema:
         named = locations.split_schema(text)
         parts = tuple(each.lower() for each in (named if len(named) > 1 else [spark.catalog.currentCatalog(), *named]))
         return Schema(text, parts, is_lake=lake.name(LEDGER).lower() == identifier(*parts, LEDGER))
-    path, lake_path = locations.absolute_path(spark, text), lake.absolute_path() or ""
+    path, lake_path = locations.absolute_path(spark, text), lake.location.absolute_path() or ""
     parent, _, name = lake_path.rpartition("/")
     return Schema(text, path=path, is_lake=path == lake_path, lake_directory=name if parent == path else None)
 

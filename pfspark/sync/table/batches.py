@@ -119,7 +119,7 @@ def _locate_bodies(listing: Listing, batches: Relation) -> Relation:
     if found["bodies"] != hashes.count:
         raise LakeError(f"A batch of rows in folder {listing.folder.path} has no body. {AUDIT}")
     bodies = evaluator.matching(added_between(content, found["first"], found["last"]).select(struct(_BODIES)), hashes)
-    return bodies if found["rows"] == found["bodies"] else evaluator.view(_one_intact_copy(bodies.node))
+    return bodies if found["rows"] == found["bodies"] else evaluator.run_or_plan(_one_intact_copy(bodies.node))
 
 
 def in_columns(source: StructType, target: StructType) -> list[str]:

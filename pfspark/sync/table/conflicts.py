@@ -38,7 +38,11 @@ def row_conflicts(lookup: Lookup, org: str, store: str, folder: str, path: str) 
             *columns.value_names(schema), cnset.store_of("origin").alias("store"), "made_at", F.isnull("hash").alias("is_deleted")
         )
         plan = Relation(lambda _spark: described, schema=described.schema, estimated_rows=reader.count)
-        result = described if losers.is_empty else evaluator.dataframe(evaluator.spilled(Relation.lazy(evaluator.frame(plan))))
+        result = (
+            described
+            if losers.is_empty
+            else evaluator.user_dataframe(evaluator.move_to_executors(Relation.lazy(evaluator.sized_dataframe(plan))))
+        )
     return result.toDF(*(_unreserved(name, schema.names) for name in schema.names), *ADDED_COLUMNS)
 
 

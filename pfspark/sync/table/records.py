@@ -250,10 +250,10 @@ class Records:
         if records is not None and not records.is_empty:
             are_many = is_bulk(records.estimated_rows)
             stamped = _stamped(records.node, stamp=Relation.of([stamp], _STAMP).node, are_many=are_many)
-            rows = self.evaluator.view(stamped).union(rows)
+            rows = self.evaluator.run_or_plan(stamped).union(rows)
         if not self.states and not table_creation.has_optional(self.tables, TABLE_RECORDS):
             table_creation.add_tables(self.tables, [TABLE_RECORDS])
-        self.tables.append(TABLE_RECORDS, self.evaluator.writable(rows))
+        self.tables.writer.append(TABLE_RECORDS, self.evaluator.rows_to_append(rows))
 
     def discard(self, intended: State) -> None:
         """Delete the rows of a pass that did not write the table."""
@@ -265,7 +265,7 @@ class Records:
             self._delete("true")
 
     def _delete(self, condition: str) -> None:
-        self.tables.delete(TABLE_RECORDS, f"pair = {literal(self.pair)} AND {condition}")
+        self.tables.writer.delete(TABLE_RECORDS, f"pair = {literal(self.pair)} AND {condition}")
 
     def remove_obsolete(self, state: State) -> None:
         """Delete the rows that no longer count after the `state` that was just written, and merge the others if that is due."""
@@ -286,7 +286,7 @@ class Records:
         rewritten = state.model_copy(update={"step": step, "first_step": step, "confirms": None}).with_only(
             tally.keys, tally, step - 1
         )
-        self.append(rewritten, self.evaluator.view(row_decisions.current_records(self.of_state(state).node)))
+        self.append(rewritten, self.evaluator.run_or_plan(row_decisions.current_records(self.of_state(state).node)))
         return rewritten
 
     def _merge_recent(self, state: State) -> State:

@@ -84,8 +84,10 @@ def verify(observed: Observation) -> Verification:
         has_key=bool(state.key),
     )
     keys = evaluator.run(differences)
-    first = evaluator.frame(keys).orderBy("key").limit(MAX_LISTED).select(F.expr(RowIdentity(table.schema, state.key).name))
-    [checksum] = checksums(evaluator.frame(lazy(table.hashes(), "hash bigint", table.estimated_rows)))
+    first = (
+        evaluator.sized_dataframe(keys).orderBy("key").limit(MAX_LISTED).select(F.expr(RowIdentity(table.schema, state.key).name))
+    )
+    [checksum] = checksums(evaluator.sized_dataframe(lazy(table.hashes(), "hash bigint", table.estimated_rows)))
     return Verification(checksum, keys.estimated_rows, [name for (name,) in first.collect()] if not keys.is_empty else [])
 
 

@@ -54,4 +54,4 @@ def _files_match(evaluator: Evaluator, table: UserTable, write: LoggedCommit, ad
 
 
 def _checksums(evaluator: Evaluator, hashed: Sequence[DataFrame], rows: int) -> list[Checksum]:
-    return checksums(*(evaluator.frame(lazy(each.select("hash"), "hash bigint", rows)) for each in hashed))
+    return checksums(*(evaluator.sized_dataframe(lazy(each.select("hash"), "hash bigint", rows)) for each in hashed))

@@ -70,14 +70,14 @@ def read_inputs(plan: Plan, scope: Scope) -> Inputs:
             return read_inputs(plan, Scope(Relation.empty(struct(CHANGED)), is_full=True))
         scope = unsent
     else:
-        records = evaluator.view(row_decisions.current_records(stored.node))
+        records = evaluator.run_or_plan(row_decisions.current_records(stored.node))
     synchronized = _rows_after_unrecorded_pass(plan, versions, records)
     if has_proof:
         proven = _proven_versions(plan, versions, synchronized, settings)
         records = evaluator.run(row_decisions.with_proven(records.node, proven=proven))
     if table and plan.columns.key and not (scope.is_full or scope.changed.is_empty):
         packed = look_up_rows(evaluator, table, plan.columns.key, scope.changed, keys)
-    incoming = evaluator.view(row_versions.by_key(versions.node, are_keys_unique=reader.are_keys_unique))
+    incoming = evaluator.run_or_plan(row_versions.by_key(versions.node, are_keys_unique=reader.are_keys_unique))
     multiset = None
     if packed:
         rows = evaluator.run(packed.hashes())

@@ -120,7 +120,7 @@ def returned_rows(decisions: Decisions) -> Iterator[Notice]:
 def _examples(decisions: Decisions, condition: str) -> str:
     """Return the first few keys whose decisions meet an SQL condition, as text."""
     identity = RowIdentity(decisions.plan.columns.schema, decisions.plan.columns.key)
-    first = decisions.evaluator.frame(decisions.rows).where(condition).orderBy("key").limit(EXAMPLES)
+    first = decisions.evaluator.sized_dataframe(decisions.rows).where(condition).orderBy("key").limit(EXAMPLES)
     if not identity.key_fields:
         return "; ".join(name for (name,) in first.selectExpr(identity.name).collect())
     values = (F.expr(f"make_valid_utf8(CAST({each} AS STRING))") for each in identity.decoded_key().values())

@@ -102,7 +102,7 @@ def rows_to_write(decisions: Decisions, composed: PackedRows | None) -> DataFram
         parts = [each.select(*names) for each in _written_rows(decisions, composed)]
         writes = union_all(*parts, *([_removed_rows(decisions)] if totals.removed or not parts else []))
     size = max(observed.table.estimated_rows if observed.table else 0, observed.tally.rows, reader.count)
-    return decisions.evaluator.frame(Relation(lambda _spark: writes, estimated_rows=size))
+    return decisions.evaluator.sized_dataframe(Relation(lambda _spark: writes, estimated_rows=size))
 
 
 def readable_decisions(decisions: Decisions) -> Decisions:

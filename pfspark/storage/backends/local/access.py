@@ -1,0 +1,51 @@
+"""Who can read the tables in a local directory."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from pfspark.config import file_modes
+from pfspark.errors import RefusedError
+from pfspark.storage.backends.local.location import DirectoryLocation
+from pfspark.storage.backends.spark.access import Access, table_directories
+from pfspark.storage.delta.delta_log import LOG
+
+
+class LocalAccess(Access):
+    """The access that the modes, groups and ACLs of the directories give."""
+
+    follows_file_modes = True
+
+    def __init__(self, location: DirectoryLocation) -> None:
+        super().__init__(location)
+        self._directory = location
+
+    def permitted_bits(self, copy: Path) -> int:
+        """Return the mode bits with which a copy admits nobody whom the lake's directories keep out."""
+        root = self._directory.path
+        return file_modes.permitted_bits(copy, [root, *table_directories(root)])
+
+    def create_private(self) -> None:
+        """Create the directory for its owner alone, unless it exists."""
+        if not self._directory.path.exists():
+            self._directory.create()
+            file_modes.restrict(self._directory.path, file_modes.OWNER)
+
+    def restrict_to(self, source: Access) -> bool:
+        """Give the existing directories no more access than other tables have, and return True.
+
+        Raises:
+            RefusedError: If the directory admits more users, and its mode cannot be changed.
+        """
+        root = self._directory.path
+        permitted = source.permitted_bits(root)
+        if not file_modes.restrict(root, permitted):
+            raise RefusedError(
+                f"{root} admits users that {source.where} may not, and its mode cannot be changed. Have its owner set mode "
+                f"{root.stat().st_mode & permitted:o}, mount it with that mode, or put it below a directory with mode 700."
+            )
+        # Users who may enter the backup must not gain write access through the umask.
+        for table in table_directories(root):
+            for directory in (table, table / LOG):
+                file_modes.restrict(directory, permitted | 0o055)
+        return True

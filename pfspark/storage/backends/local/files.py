@@ -1,0 +1,114 @@
+"""Prepare, clean up and copy the directories of local tables."""
+
+from __future__ import annotations
+
+import os
+import shutil
+from collections.abc import Callable, Iterable, Mapping
+from pathlib import Path
+
+from pfspark.errors import LakeError
+from pfspark.model.schemas import TABLES
+from pfspark.storage import disk_space
+from pfspark.storage.backends.spark.files import Files, Occupancy
+from pfspark.storage.backends.spark.location import Location
+from pfspark.storage.backends.spark.log import SparkLog
+from pfspark.storage.backup.backup_files import FileCopy
+from pfspark.storage.delta import delta_log
+from pfspark.storage.delta.delta_log import LOG
+from pfspark.storage.failures import damage_error
+from pfspark.storage.recovery import log_files, torn_commits
+from pfspark.storage.rounds.ledger import LEDGER
+from pfspark.storage.sidecars import sidecar_files
+
+
+class LocalFiles(Files):
+    """The files in the directory of a lake."""
+
+    def __init__(self, path: Path, log: SparkLog) -> None:
+        self._path, self._log = path, log
+
+    def discard_interrupted_init(self) -> None:
+        """Remove the incomplete commits and the half-created tables of a lake that has no data."""
+        torn_commits.discard(self._path, TABLES if self._is_unused() else ())
+        for name in TABLES:
+            _clear_half_created(self._path / name)
+
+    def prepare_for_lake(self, location: Location) -> None:
+        """Create the directory for a new lake. Raise `LakeError` if it has other files, or tables that lost their ledger."""
+        if not self._is_unused():
+            raise damage_error(LEDGER, location.where, LOG)
+        try:
+            location.create()
+            foreign_files = sorted({*os.listdir(self._path)} - {*TABLES} - sidecar_files.NAMES)
+        except OSError as error:
+            raise LakeError(f"Cannot create a lake at {self._path}: {error.strerror}. Choose a writable directory.") from error
+        if foreign_files:
+            raise LakeError(
+                f"Directory {self._path} is not empty (it contains {foreign_files[0]!r}). Choose a new or empty directory."
+            )
+
+    def _is_unused(self) -> bool:
+        """Return whether no table has data. Uncommitted data of the ledger only means an interrupted `init`."""
+        return not any(any(self._path.glob(f"{name}/*.parquet")) for name in TABLES if name != LEDGER)
+
+    def discard_torn_commits(self, names: Iterable[str]) -> None:
+        """Set aside the commits to some tables that a power failure left incomplete."""
+        torn_commits.discard(self._path, names)
+
+    def make_room(self, name: str) -> Occupancy:
+        """Remove a directory that has neither a commit nor data, and return what then has its name."""
+        _clear_half_created(table_dir := self._path / name)
+        if not table_dir.exists():
+            return Occupancy.FREE
+        return Occupancy.UNKNOWN if (table_dir / LOG).is_dir() else Occupancy.OTHER_DATA
+
+    def occupancy(self, name: str) -> Occupancy:
+        """Return what has the name of a table. A directory that has neither a commit nor data is free."""
+        if delta_log.latest_version(table_dir := self._path / name) is not None:
+            return Occupancy.UNKNOWN
+        files = (each for each in table_dir.rglob("*") if each.parent.name != LOG and not each.is_dir())
+        return Occupancy.OTHER_DATA if table_dir.is_file() or any(files) else Occupancy.FREE
+
+    def lacks(self, name: str) -> bool:
+        """Return whether the directory has no entry of this name."""
+        return not (self._path / name).exists()
+
+    def shortage(self, size: int) -> str | None:
+        """Explain why bodies of this size do not fit on the lake's disk together with its reserve, or return None."""
+        if not size:
+            return None
+        needed = size + disk_space.LAKE_RESERVE
+        return disk_space.shortage(self._path / "content", needed, f"the disk of the lake at {self._path}")
+
+    def clean_logs(self, pinned: Callable[[], Mapping[str, int]]) -> None:
+        """Delete the expired log files that no `pinned` version needs, and the abandoned temporary files of these tables."""
+        for name, version in pinned().items():
+            retention = self._log.properties(name).get("delta.logRetentionDuration", "30 days")
+            log_files.remove_expired(self._path / name, retention, version)
+            log_files.remove_staging_files(self._path / name)
+
+    def remove_old_snapshots(self) -> None:
+        """Remove the files with the state snapshots of format 3."""
+        shutil.rmtree(self._path / sidecar_files.BASE_FILES, ignore_errors=True)
+        for file in self._path.glob(f"{sidecar_files.BASE}*"):
+            file.unlink(missing_ok=True)
+
+    def copy_into(self, target: Files) -> FileCopy | None:
+        """Return the copy of these files into another location, or None if that takes no files."""
+        return target.copy_of(self._path)
+
+    def copy_of(self, source: Path) -> FileCopy:
+        """Return the copy of another local directory into this one."""
+        return FileCopy(source, self._path)
+
+
+def _clear_half_created(table_dir: Path) -> None:
+    """Remove a table directory that has neither a commit nor data. delta-rs stages a commit as `NAME.json#N`."""
+    if delta_log.synced_version(table_dir) >= 0:  # saves listing a table that is in use
+        return
+    files = (file for file in table_dir.rglob("*") if not file.is_dir())
+    if table_dir.is_dir() and all(
+        file.parent.name == LOG and (delta_log.is_ignorable(file) or "#" in file.suffix) for file in files
+    ):
+        shutil.rmtree(table_dir)

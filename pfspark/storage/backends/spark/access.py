@@ -1,0 +1,58 @@
+"""Who can read tables whose catalog or storage decides that by its own grants."""
+
+from __future__ import annotations
+
+import os
+import stat
+from pathlib import Path
+
+from pfspark.config import file_modes
+from pfspark.model.schemas import STORED_TABLES
+from pfspark.storage import locations
+from pfspark.storage.backends.spark.location import Location
+from pfspark.storage.delta.delta_log import LOG
+
+SHARED_WITH_SPARK = 0o2770
+"""The mode with which an administrator opens a directory to a Spark server that runs as another user."""
+
+
+class Access:
+    """The access to tables at a URL. Grants say nothing about this machine's users."""
+
+    follows_file_modes = False
+    """Whether the modes of the tables' directories say who can read them."""
+
+    def __init__(self, location: Location) -> None:
+        self.where = location.where
+
+    def permitted_bits(self, copy: Path) -> int:
+        """Return the mode bits that a local copy of these tables may have."""
+        return file_modes.OWNER | (file_modes.GROUP if stat.S_IMODE(copy.stat().st_mode) == SHARED_WITH_SPARK else 0)
+
+    def create_private(self) -> None:
+        """Create the tables' directory for its owner alone, if it is local and does not exist."""
+
+    def restrict_to(self, source: Access) -> bool:
+        """Give the existing directories no more access than other tables have. Return False if the storage decides that."""
+        return False
+
+
+class SchemaAccess(Access):
+    """The access to the tables of a catalog, which may store them on this machine."""
+
+    def __init__(self, location: Location) -> None:
+        super().__init__(location)
+        self._location = location
+
+    def restrict_to(self, source: Access) -> bool:
+        """Restrict the directories of the lake's tables if they are local. That of the schema may also hold other tables."""
+        root = locations.schema_location(self._location.spark, self.where)
+        tables = table_directories(Path(locations.normalize_path(root))) if root and root.startswith("file:") else []
+        restricted = [file_modes.restrict(each, source.permitted_bits(each)) for each in tables]
+        return bool(restricted) and all(restricted)
+
+
+def table_directories(root: Path) -> list[Path]:
+    """Return the subdirectories that hold tables of a lake."""
+    # Unlike Path.is_dir, this accepts a directory that only a Spark server can enter.
+    return [root / name for name in STORED_TABLES if os.path.isdir(root / name / LOG)]
