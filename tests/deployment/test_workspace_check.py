@@ -14,7 +14,6 @@ from pfspark.spark.runtime.installation import jar_files
 from tests.support import compute
 from tests.support.connect import FOR_SMALL_LAKES
 from tests.support.processes import ROOT, SHORT_LIVED, environment
-from tests.support.selection import only
 
 NOTEBOOK = str(ROOT / "notebooks" / "08_databricks.py")
 STEPS = ["create", "replicate", "backfill", "time travel", "stream", "table", "maintain", "audit", "clean up"]
@@ -27,9 +26,9 @@ seen["spark"].stop()
 """
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 @pytest.mark.data_loss
-@pytest.mark.parametrize("kind", only("connect", among=["connect", "dedicated", "serverless"]))
+@pytest.mark.parametrize("kind", ["connect", "dedicated", "serverless"])
 def test_every_step_passes(kind, service, tmp_path):
     """`connect` is an ordinary Spark Connect session, which may be cloned and has the test session's settings."""
     (script := tmp_path / "check.py").write_text(SCRIPT)
