@@ -171,7 +171,7 @@ def test_missing_state_table_is_damage_only_if_pinned(tmp_path: Path, spark: Spa
     with tables.writing() as writer:
         writer.record(replace(row, round=2, format=3, versions={key: 0 for key in row.versions if key not in STATE_TABLES}))
         opened = writer.open()
-    assert tables.log_checks.damaged_files(name) == [] and opened.driver.arrow(name).num_rows == 0
+    assert tables.log_checks.damaged_files(name) == [] and opened.arrow(name).num_rows == 0
 
 
 def test_rewrite_keeps_key_ranges_and_order(spark: SparkSession, tmp_path: Path) -> None:
@@ -396,7 +396,7 @@ def test_second_writer_is_rejected_immediately(lake: Tables, spark: SparkSession
 def test_lock_is_released_while_forked_process_holds_its_file(lake: Tables, spark: SparkSession) -> None:
     with lake.writing() as first:
         assert first._lock is not None
-        forked = os.dup(first._lock.fileno())  # like the descriptor that a child inherits
+        forked = os.dup(first._lock._file.fileno())  # like the descriptor that a child inherits
     with Tables.open(spark, lake.where).writing():
         os.close(forked)
 
