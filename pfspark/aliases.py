@@ -84,9 +84,14 @@ _BACKEND_PARTS = {
     "commits": ("sync", "creation_lock"),
     "sidecars": ("sync_lock", "announcing_maintenance", "maintenance_needs_lock", "save_certificate"),
 }  # fmt: skip
-_MOVED_INTO_BACKEND_PART = {
+_FORMER_BACKEND_MEMBERS = {
     **{name: f".{part}.{name}" for part, names in _BACKEND_PARTS.items() for name in names},
+    **{
+        name: f"storage.backends.local.former_members:{name}"
+        for name in ("append_once", "append_with_delta_rs", "conform", "contains", "local_path")
+    },
     "add_driver_reader": ".driver.with_fetch",
+    "check_ledger_rollback": "storage.rounds.ledger_queries:check_rollback",
     "compact_remote_ledger": ".compactor.compact_by_round",
     "compact_small_files": ".compactor.compact_by_file_count",
     "create_schema": ".location.create",
@@ -97,9 +102,9 @@ _MOVED_INTO_BACKEND_PART = {
     "is_stored_at": ".location.is_directory",
     "last_round_on_driver": ".driver.last_round",
     "local_dir": ".location.path",
-    "local_path": ".location.delta_rs_path",
     "managed_locations": ".location.managed_directories",
     "require_intact_log": ".log_checks.require_intact",
+    "require_writer_role": "storage.rounds.ledger_queries:require_writer_role",
     "required_properties": ".settings.required",
     "set_properties": ".settings.update",
     "size_session_by": ".location.sessions.size_by",
@@ -495,7 +500,7 @@ ALIASES: dict[str, str] = {
         f"{module}:TableIO": "storage.backends.backend:Backend"
         for module in ("edge.delta", "edge.delta.stored", "storage.table_io", "storage.delta.table_io")
     },
-    **{f"storage.backends.backend:Backend.{name}": target for name, target in _MOVED_INTO_BACKEND_PART.items()},
+    **{f"storage.backends.backend:Backend.{name}": target for name, target in _FORMER_BACKEND_MEMBERS.items()},
     "spark.execution.evaluator:Evaluator.dataframe": ".user_dataframe",
     "spark.execution.evaluator:Evaluator.frame": ".sized_dataframe",
     "spark.execution.evaluator:Evaluator.lookup_frame": ".sized_dataframe",

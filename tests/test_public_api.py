@@ -20,13 +20,14 @@ from pfspark import cntext
 from pfspark.aliases import ALIASES, RENAMED_ARGUMENTS
 from pfspark.cli import run
 from pfspark.config.resources import conf_folder
-from pfspark.errors import DamageError, UsageError
+from pfspark.errors import DamageError, OtherWriterError, UsageError
 from pfspark.lake import Lake
 from pfspark.replication.advance import advance
 from pfspark.replication.state import ReplicationState
 from pfspark.sim.player import Played
 from pfspark.sim.run_state import ScenarioRun
 from pfspark.sim.scenario import FOLDER_PROPERTIES, Folder, read
+from pfspark.spark.data.conversion import rows_of
 from pfspark.storage.tables import Tables
 from tests.support.processes import python
 from tests.support.public_api import current, describe, incompatibilities, recorded, resolve
@@ -56,7 +57,7 @@ def test_alias_resolves_to_its_target(alias: str, target: str) -> None:
 def test_every_alias_has_an_existing_target(tmp_path: Path) -> None:
     tables = Tables(pytest.fail, f"file:{tmp_path}")
     for alias, targets in ALIASES.items():
-        if alias.startswith("storage.backends.backend:Backend."):  # a member of one of its parts
+        if alias.startswith("storage.backends.backend:Backend.") and targets.startswith("."):  # a member of one of its parts
             assert getattr(tables, alias.rpartition(".")[2]) == attrgetter(targets[1:])(tables), alias
         elif targets.startswith("."):
             source = inspect.getsource(resolve(f"pfspark.{alias.rpartition('.')[0]}"))
@@ -68,6 +69,18 @@ def test_every_alias_has_an_existing_target(tmp_path: Path) -> None:
         else:
             names = {name for target in targets.split() for name in getattr(import_module(f"pfspark.{target}"), "__all__", ())}
             assert names <= set(dir(import_module(f"pfspark.{alias}")))
+
+
+def test_former_storage_methods_take_their_released_arguments(tmp_path: Path) -> None:
+    tables = Tables.create(pytest.fail, f"file:{tmp_path}/lake")
+    rows = tables.conform("content", rows_of("content", [{"hash": "1", "size": 1, "body": b"1"}]), None)
+    tables.append_with_delta_rs("content", rows, None)
+    assert [tables.append_once("content", rows, "job", 1) for _ in range(2)] == [True, False]
+    assert tables.count("content") == 2 and tables.local_path("content") == tmp_path / "lake" / "content"
+    assert tables.contains(tables) and not tables.contains(Tables(pytest.fail, f"file:{tmp_path}"))
+    tables.check_ledger_rollback()
+    with pytest.raises(OtherWriterError):
+        tables.require_writer_role(2)
 
 
 def test_aliases_hide_no_current_module() -> None:

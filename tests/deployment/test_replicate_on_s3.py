@@ -3,14 +3,11 @@
 import contextlib
 import io
 import json
-import os
-import shlex
 from pathlib import Path
 
 import pytest
 
 from pfspark import cli
-from pfspark.spark.runtime.installation import jar_files
 from pfspark.spark.session import open_session
 from tests.support import s3
 from tests.support.processes import python
@@ -64,11 +61,8 @@ def test_schema_of_a_metastore_and_a_directory_stay_equal(s3_server, s3_jars, tm
         "spark.hadoop.javax.jdo.option.ConnectionURL": f"jdbc:derby:{tmp_path}/metastore;create=true",
         "spark.sql.warehouse.dir": "s3a://eu-data/warehouse",
     }
-    (tmp_path / "spark.conf").write_text("".join(f"{name} {value}\n" for name, value in settings.items()))
-    class_path = os.pathsep.join(map(str, (*jar_files(), *s3_jars)))
-    arguments = shlex.join(["--properties-file", "spark.conf", "--driver-class-path", class_path, "pyspark-shell"])
     script = "from tests.deployment.test_replicate_on_s3 import story; story()"
-    done = python(script, cwd=tmp_path, PYSPARK_SUBMIT_ARGS=arguments, AWS_EC2_METADATA_DISABLED="true")
+    done = python(script, cwd=tmp_path, **s3.session_environment(settings, s3_jars, tmp_path))
     assert done.returncode == 0, done.stderr[-5000:]
     assert done.stderr.count("Skipping cheap") == 1
     assert any(each.key.endswith(".parquet") for each in buckets[0].objects.filter(Prefix="warehouse/sales.db/events/"))

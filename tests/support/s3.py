@@ -2,20 +2,28 @@
 
 from __future__ import annotations
 
+import os
+import re
+import shlex
+import socket
 import subprocess
 import sys
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
 import pytest
 
+from pfspark.spark.runtime.installation import jar_files
 from tests.support.connect import free_port, wait_for_port
 from tests.support.processes import SPARK_HOME
+from tests.support.slow_link import in_thread
 
 KEY, REGION = "test", "us-east-1"
 """Every client is given these, so that none looks for credentials or a region elsewhere."""
+REQUEST_LINE = re.compile(rb"(GET|HEAD|PUT|POST|DELETE) (/\S*) HTTP/1\.1\r\n")
 
 
 @dataclass(frozen=True)
@@ -67,3 +75,39 @@ def spark_settings(endpoint: str) -> dict[str, str]:
         "aws.credentials.provider": "org.apache.hadoop.fs.s3a.SimpleAWSCredentialsProvider",
     }  # fmt: skip
     return {f"spark.hadoop.fs.s3a.{name}": value for name, value in options.items()}
+
+
+def session_environment(settings: Mapping[str, str], jars: Sequence[Path], directory: Path) -> dict[str, str]:
+    """Return the environment variables under which a new process starts Spark with these settings and the connector."""
+    (file := directory / "spark.conf").write_text("".join(f"{name} {value}\n" for name, value in settings.items()))
+    class_path = os.pathsep.join(map(str, (*jar_files(), *jars)))
+    arguments = shlex.join(["--properties-file", str(file), "--driver-class-path", class_path, "pyspark-shell"])
+    return {"PYSPARK_SUBMIT_ARGS": arguments, "AWS_EC2_METADATA_DISABLED": "true"}
+
+
+@contextmanager
+def counting_proxy(port: int, server_port: int, on_request: Callable[[str, str], object]) -> Iterator[None]:
+    """Relay a port on loopback to the server's, and report the method and target of each request. A listing is `LIST`."""
+
+    def relay(source: socket.socket, target: socket.socket) -> None:
+        with suppress(OSError):
+            while packet := source.recv(1 << 20):
+                if request := REQUEST_LINE.match(packet):  # the connector sends no request before the last has been answered
+                    method, path = (each.decode() for each in request.groups())
+                    on_request("LIST" if "list-type=" in path else method, path)
+                target.sendall(packet)
+        with suppress(OSError):
+            target.shutdown(socket.SHUT_RDWR)
+        source.close()
+
+    def serve() -> None:
+        with suppress(OSError):
+            while True:
+                client, server = listener.accept()[0], socket.create_connection(("127.0.0.1", server_port))
+                for end in client, server:
+                    end.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+                in_thread(relay, client, server), in_thread(relay, server, client)
+
+    with socket.create_server(("127.0.0.1", port)) as listener:
+        in_thread(serve)
+        yield
