@@ -161,9 +161,17 @@ class Runner:
                 return
             yield result
 
-    def poll(self) -> Iterator[RoundResult]:
-        """Run a round at the system time if work is due or a peer has sent messages, and yield its result."""
-        if (result := self._run_round(datetime.now(UTC))).turns:
+    def poll(self, *, is_unchanged: bool = False) -> Iterator[RoundResult]:
+        """Run a round at the system time if work is due or a peer has sent messages, and yield its result.
+
+        Set `is_unchanged` if the caller has just found that the lake has had no commit since before the last poll.
+        """
+        now = datetime.now(UTC)
+        if is_unchanged and self._head is not None:
+            result = self._run_selected(partial(round_times_at, now=now, advance_clock=False), now=now, is_refreshed=True)
+        else:
+            result = self._run_round(now)
+        if result.turns:
             yield result
 
     def poll_interval_s(self) -> float:

@@ -54,10 +54,19 @@ def single_driver_remedy(location: str, session: Callable[[], SparkSession]) -> 
     )
 
 
+def may_publish_commits_late(spark: SparkSession, location: str) -> bool:
+    """Return whether a write can return before its commit file exists, as it can with a log store that uses a database."""
+    return _custom_log_store(spark, location.partition("://")[0].lower()) is not None
+
+
 def _has_single_driver_log_store(spark: SparkSession, scheme: str) -> bool:
+    return not is_databricks(spark) and _custom_log_store(spark, scheme) is None
+
+
+def _custom_log_store(spark: SparkSession, scheme: str) -> str | None:
     names = (f"{prefix}delta.logStore.{key}" for key in (f"{scheme}.impl", "class") for prefix in ("spark.", "", "spark.hadoop."))
     store = next(filter(None, (_setting(spark, name) for name in names)), None)
-    return not is_databricks(spark) and (store is None or store.endswith("S3SingleDriverLogStore"))
+    return None if store is None or store.endswith("S3SingleDriverLogStore") else store
 
 
 def is_databricks(spark: SparkSession) -> bool:

@@ -157,10 +157,8 @@ class _Lease:
         def query(snapshot: Snapshot) -> list[dict[str, Any]] | None:
             if snapshot.is_unwritten(IMAP_MAPPING):
                 return None
-            is_lease = (F.col("kind") == MappingKind.LEASE) & _overlaps(self._account)
-            recent = (
-                snapshot.relation(IMAP_MAPPING).frame(self._tables.spark).where(is_lease & (F.col("at") > F.lit(now - LEASE)))
-            )
+            leases = snapshot.relation(IMAP_MAPPING, where={"kind": MappingKind.LEASE}).frame(self._tables.spark)
+            recent = leases.where(_overlaps(self._account) & (F.col("at") > F.lit(now - LEASE)))
             return [*to_arrow(current_rows(recent).select("id", "stamp", "at")).to_pylist()]
 
         leases = self._tables.recent_snapshot().optimistically(query)

@@ -72,7 +72,7 @@ def watch(store: AnyStore, target: Watched, passes: Passes, reports: Reports, re
         pause = runner.poll_interval_s()
         if runs_rounds and is_unflushed and (remaining := flushed_at + FLUSH_INTERVAL_S - time.monotonic()) > 0:
             pause = min(pause, remaining)
-        elif runs_rounds and (count := rounds.run(flush=is_unflushed)) is not None:
+        elif runs_rounds and (count := rounds.run(flush=is_unflushed, version=schedule.idle_version)) is not None:
             pause = 0 if count else pause
             is_unflushed, flushed_at = False, time.monotonic() if is_unflushed else flushed_at
         has_news = target.wait(pause)
@@ -84,15 +84,19 @@ class Rounds:
     def __init__(self, runner: Runner, on_round: Callable[[RoundResult], None]) -> None:
         self._runner, self._on_round = runner, on_round
         self._waiting_since, self._has_warned = math.inf, False
+        self._polled_version: object = None
 
-    def run(self, *, flush: bool = False, keeps_writer: bool = False) -> int | None:
+    def run(self, *, flush: bool = False, keeps_writer: bool = False, version: object = None) -> int | None:
         """Flush, or run a round if one is due. Return the number of rounds, or None if another writer has or takes the lake.
 
-        Set `keeps_writer` if more rounds follow at once, because taking the writer role can cost a commit.
+        Set `keeps_writer` if more rounds follow at once, because taking the writer role can cost a commit. `version` is an
+        `AnyStore.version` that was just looked up. If it is the same as before the last poll, this one does not repeat the
+        lookup.
         """
+        is_unchanged, self._polled_version = version is not None and version == self._polled_version, None
         count, began = 0, time.monotonic()
         try:
-            for result in self._runner.flush() if flush else self._runner.poll():
+            for result in self._runner.flush() if flush else self._runner.poll(is_unchanged=is_unchanged):
                 count += 1
                 self._on_round(result)
         except OtherWriterError as error:
@@ -103,7 +107,7 @@ class Rounds:
                 self._runner.release_writer()
         if self._has_warned:
             logger.warning("Rounds run again, after waiting %.0f seconds for another writer.", began - self._waiting_since)
-        self._waiting_since, self._has_warned = math.inf, False
+        self._waiting_since, self._has_warned, self._polled_version = math.inf, False, version
         return count
 
     def _postpone(self, error: OtherWriterError) -> None:
@@ -125,11 +129,15 @@ class _Schedule:
         self._version: object = None
         self._retry_at = math.inf
         self._failures = 0
+        self.idle_version: object = None
+        """The version of the lake that the last call of `run_if_due` has found, if it has made no pass."""
 
     def run_if_due(self, has_news: bool) -> bool:
         """Return whether the pass may have submitted edits."""
         version, is_retry = self._store.version(), self._passes.check_requests() or time.monotonic() >= self._retry_at
-        if not (is_retry or (not self._failures and (has_news or version != self._version))):
+        is_due = is_retry or (not self._failures and (has_news or version != self._version))
+        self.idle_version = None if is_due else version
+        if not is_due:
             return False
         if is_retry:
             self._deferred.clear()

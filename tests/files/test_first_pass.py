@@ -172,7 +172,7 @@ def test_host_whose_clock_has_moved_is_rebuilt_under_a_watching_sync(spark, tmp_
                 raise Killed
 
         caplog.clear()
-        monkeypatch.setattr(Runner, "poll", lambda runner: (next(polls), flush(sites, "paris"), poll(runner))[-1])
+        monkeypatch.setattr(Runner, "poll", lambda runner, **_: (next(polls), flush(sites, "paris"), poll(runner))[-1])
         with pytest.raises(Killed):
             sync(redmond, a, "PFS1", delete=True, watch=True, on_pass=stop_after_the_first_pass)
         assert caplog.text.count("The first pass waits.") == caplog.text.count("is still backfilling the folder") == 1

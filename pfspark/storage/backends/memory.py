@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable
 from typing import TypeVar, cast
 
@@ -19,12 +20,14 @@ class Memory:
         known_commits: The last observed versions, and this process's last appends.
         whole_tables: The version and rows that `Snapshot.collect` last returned for each table.
         write_count: Increases before the precondition of each append, and after each attempt to commit.
+        commit_attempts: The number of these attempts for each table.
     """
 
     def __init__(self) -> None:
         self.known_commits = KnownCommits()
         self.whole_tables: dict[str, tuple[int, pa.Table]] = {}
         self.write_count = 0
+        self.commit_attempts = Counter[str]()
         self._results: dict[tuple[str, str], tuple[object, object]] = {}
 
     def cached(self, name: str, subject: str, marker: object, query: Callable[[], T]) -> T:

@@ -36,6 +36,8 @@ from pfspark.storage.backends.spark.scratch import ScratchStore, TableScratch, U
 from pfspark.storage.backends.spark.settings import TableSettings
 from pfspark.storage.backends.spark.sidecars import Sidecars
 from pfspark.storage.backends.spark.writer import SparkWriter
+from pfspark.storage.backends.url.log import UrlLog
+from pfspark.storage.backends.url.reader import UrlReader
 from pfspark.storage.delta import delta_rs
 
 
@@ -77,19 +79,24 @@ def locate(spark: Session, where: str | os.PathLike[str]) -> Location:
 
 def for_reading(location: Location, is_expected: Callable[[str], bool]) -> Reading:
     """Return the parts that read a location. `is_expected` returns whether the absence of a table is damage."""
-    if not isinstance(location, DirectoryLocation):
-        log, checks, driver = SparkLog(location), LogChecks(), DriverReader()
-        return Reading(log, checks, driver, SparkReader(location, log, checks, driver), Sidecars())
-    log, driver = LocalLog(location), DeltaRsReader(location)
-    checks = LocalLogChecks(location, log, is_expected)
-    return Reading(log, checks, driver, LocalReader(location, log, checks, driver), LocalSidecars(location.path))
+    if isinstance(location, DirectoryLocation):
+        log, driver = LocalLog(location), DeltaRsReader(location)
+        checks = LocalLogChecks(location, log, is_expected)
+        return Reading(log, checks, driver, LocalReader(location, log, checks, driver), LocalSidecars(location.path))
+    if (files := location.driver_files) is None:
+        return _with_spark(location, SparkLog(location), LogChecks(), DriverReader())
+    url_log = UrlLog(location, files)
+    return _with_spark(location, url_log, LogChecks(), UrlReader(url_log))
+
+
+def _with_spark(location: Location, log: SparkLog, checks: LogChecks, driver: DriverReader) -> Reading:
+    return Reading(log, checks, driver, SparkReader(location, log, checks, driver), Sidecars())
 
 
 def for_following(location: Location, is_expected: Callable[[str], bool], followed: FollowedLake) -> Reading:
     """Return the parts that read a peer whose files the driver can open."""
     if not isinstance(location, DirectoryLocation):
-        log, checks, driver = PeerLog(location, followed), PeerLogChecks(followed), PeerFileReader(followed)
-        return Reading(log, checks, driver, SparkReader(location, log, checks, driver), Sidecars())
+        return _with_spark(location, PeerLog(location, followed), PeerLogChecks(followed), PeerFileReader(followed))
     log, driver = MountedLog(location, followed), MountedFileReader(location, followed)
     checks = MountedLogChecks(location, log, is_expected, followed)
     return Reading(log, checks, driver, MountedReader(location, log, checks, driver, followed), LocalSidecars(location.path))

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import os
+import sys
 import time
 from abc import ABC, abstractmethod
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import closing, contextmanager, suppress
 from contextvars import copy_context
@@ -46,6 +47,23 @@ class DataFile(NamedTuple):
     stats: Mapping[str, Any]
 
 
+def row_count(files: Sequence[DataFile]) -> int:
+    """Return the number of rows in the statistics of some files."""
+    return sum(each.stats.get("numRecords") or 0 for each in files)
+
+
+def total_size(files: Sequence[DataFile]) -> int:
+    """Return the bytes of some files."""
+    return sum(each.size for each in files)
+
+
+def highest(files: Sequence[DataFile], column: str) -> int | None:
+    """Return the highest value of an integer column in some files, or None if there is no file or one lacks the statistic."""
+    values = [(each.stats.get("maxValues") or {}).get(column) for each in files if each.stats.get("numRecords") != 0]
+    known = [each for each in values if isinstance(each, int)]
+    return max(known, default=None) if len(known) == len(values) else None
+
+
 class Status(NamedTuple):
     """What identifies the content of a file. Some mounts invent their inode numbers."""
 
@@ -69,11 +87,12 @@ class LakeFiles(ABC):
 
     def read(self, path: str, start: int, end: int) -> bytes:
         """Read a range of bytes. The result is shorter if the file is, and empty if the file does not exist."""
-        pieces = []
-        for piece in self._pieces(path, start, end):
-            pieces.append(piece)
-            report_progress()
-        return b"".join(pieces)
+        return _joined(self._pieces(path, start, end))
+
+    def read_whole(self, path: str) -> tuple[Status | None, bytes]:
+        """Return the status and the content of a file. If it does not exist, that takes one request."""
+        status = self.status(path)
+        return status, self.read(path, 0, status.size) if status else b""
 
     @abstractmethod
     def _pieces(self, path: str, start: int, end: int) -> Iterator[bytes]: ...
@@ -163,9 +182,14 @@ class HadoopFiles(LakeFiles):
     def _pieces(self, path: str, start: int, end: int) -> Iterator[bytes]:
         with self._accessing(path) as file, closing(self._file_system.open(file)) as stream:
             stream.seek(start)
-            while start < end and (piece := stream.readNBytes(min(PIECE_BYTES, end - start))):
-                start += len(piece)
-                yield piece
+            yield from _pieces_of(stream, end - start)
+
+    def read_whole(self, path: str) -> tuple[Status | None, bytes]:
+        """Return the status and the content of an object. It is opened first: the status of a missing one takes a listing."""
+        with self._accessing(path) as file, closing(self._file_system.open(file)) as stream:
+            content = _joined(_pieces_of(stream, sys.maxsize))
+            return self.status(path), content
+        return None, b""
 
     @contextmanager
     def _accessing(self, path: str) -> Iterator[Any]:
@@ -179,6 +203,20 @@ class HadoopFiles(LakeFiles):
         except Py4JJavaError as error:
             if not error.java_exception.getClass().getName().endswith(("FileNotFoundException", "EOFException")):
                 raise
+
+
+def _pieces_of(stream: Any, limit: int) -> Iterator[bytes]:
+    while limit > 0 and (piece := stream.readNBytes(min(PIECE_BYTES, limit))):
+        limit -= len(piece)
+        yield piece
+
+
+def _joined(pieces: Iterable[bytes]) -> bytes:
+    received = []
+    for piece in pieces:
+        received.append(piece)
+        report_progress()
+    return b"".join(received)
 
 
 def concurrently(request: Callable[[T], R], arguments: Iterable[T], limit: int = CONCURRENT_REQUESTS) -> Iterator[R]:

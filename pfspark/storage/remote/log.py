@@ -30,6 +30,7 @@ from pfspark.storage.delta.delta_log import (
     parse_commit,
 )
 from pfspark.storage.delta.fallback import attempt
+from pfspark.storage.delta.history import Commit
 from pfspark.storage.remote.files import CONCURRENT_REQUESTS, DataFile, IncompleteViewError, LakeFiles, Status, concurrently
 from pfspark.storage.remote.parquet import ParquetReader
 from pfspark.storage.sidecars.locks import UNKNOWN_VERSION
@@ -56,6 +57,8 @@ class TableVersion:
         files: The data files by name.
         is_plain: Whether these files hold exactly its rows. Otherwise, as with deletion vectors, only Spark can read it.
         history: An object that it shares with the versions from which it was derived.
+        metadata: An object that it shares with those of them that have the same columns and properties.
+        commit: Its entry in the table's history, unless it was read from a checkpoint.
     """
 
     number: int = UNKNOWN_VERSION
@@ -63,6 +66,8 @@ class TableVersion:
     files: Mapping[str, DataFile] = field(default_factory=dict, compare=False)
     is_plain: bool = True
     history: object = field(default_factory=object, compare=False)
+    metadata: object = field(default_factory=object, compare=False)
+    commit: Commit | None = field(default=None, compare=False)
 
 
 class _Commit(NamedTuple):
@@ -104,6 +109,10 @@ class FollowedLog:
             self._require_no_gap(version.number)
         return self._remember(version)
 
+    def has_commit(self, number: int) -> bool:
+        """Return whether the file of a commit exists. If it does not, that takes one request."""
+        return self._commit(number).status is not None
+
     def require_end(self, last: int) -> None:
         """Raise `IncompleteViewError` if the commit after `last` is lost or incomplete."""
         if (following := self._commit(last + 1)).status and not following.actions:
@@ -139,12 +148,8 @@ class FollowedLog:
     def _commit_path(self, number: int) -> str:
         return f"{self._table}/{commit_name(number)}"
 
-    def _read(self, path: str) -> tuple[Status | None, bytes]:
-        status = self._files.status(path)
-        return status, self._files.read(path, 0, status.size) if status else b""
-
     def _commit(self, number: int) -> _Commit:
-        status, text = self._read(self._commit_path(number))
+        status, text = self._files.read_whole(self._commit_path(number))
         return _Commit(number, status, parse_commit(text) or {})
 
     def _required(self, after: int, last: int) -> Iterator[_Commit]:
@@ -177,7 +182,11 @@ class FollowedLog:
             for removed in actions["remove"]:
                 files.pop(removed["path"], None)
             files |= {added["path"]: self._data_file(added) for added in actions["add"]}
-            version = TableVersion(number, status, files, version.is_plain and _is_plain(actions), base.history)
+            is_plain, metadata = (
+                version.is_plain and _is_plain(actions),
+                object() if actions.get("metaData") else version.metadata,
+            )
+            version = TableVersion(number, status, files, is_plain, base.history, metadata, _history_entry(number, actions))
         return version
 
     def _data_file(self, added: Mapping[str, Any]) -> DataFile:
@@ -191,7 +200,7 @@ class FollowedLog:
     def _checkpoint(self, up_to: int | None) -> TableVersion:
         """Return the version from which to replay commits. The log is listed only if its pointer to a checkpoint is of no use."""
         log = f"{self._table}/{LOG}"
-        pointer = re.search(rb'"version"\s*:\s*(\d+)', self._read(f"{log}/{LAST_CHECKPOINT}")[1])
+        pointer = re.search(rb'"version"\s*:\s*(\d+)', self._files.read_whole(f"{log}/{LAST_CHECKPOINT}")[1])
         if pointer is None and self._files.status(self._commit_path(0)):
             return TableVersion()
         if pointer:
@@ -231,6 +240,12 @@ class FollowedLog:
                 added["path"] = unquote(added["path"])
             return self._replay(TableVersion(), [_Commit(number, status, actions)])
         return None
+
+
+def _history_entry(number: int, actions: Mapping[str, list[Any]]) -> Commit | None:
+    if not (actions.get("commitInfo") and (info := commit_info(actions))):
+        return None
+    return {"version": number, "operation": info.get("operation"), "operationParameters": info.get("operationParameters")}
 
 
 def _is_plain(actions: Mapping[str, list[Any]]) -> bool:

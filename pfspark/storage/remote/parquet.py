@@ -78,7 +78,7 @@ class ParquetReader:
         def count_matches(group: RowGroup) -> tuple[RowGroup, int]:
             return group, delta_rs.filtered(self._decode(group, columns), row_filter).num_rows if columns.names else group.rows
 
-        groups = chain.from_iterable(concurrently(candidates, statistics.candidates(files, _file_bounds, row_filter, columns)))
+        groups = chain.from_iterable(concurrently(candidates, candidate_files(files, row_filter, columns)))
         return ((group, matches) for group, matches in concurrently(count_matches, groups) if matches)
 
     def pages(self, groups: Sequence[RowGroup], schema: pa.Schema) -> Iterator[pa.Table]:
@@ -166,6 +166,11 @@ class ParquetReader:
             self._ranges, self._cached_bytes = OrderedDict(), 0
         table, _, name = file.path.partition("/")
         return damage_error(table, self._files.root, name)
+
+
+def candidate_files(files: Sequence[DataFile], row_filter: pc.Expression, columns: pa.Schema) -> list[DataFile]:
+    """Return the files whose statistics allow a match. `columns` are those of the filter."""
+    return statistics.candidates(files, _file_bounds, row_filter, columns)
 
 
 def _zeros(size: int) -> mmap.mmap:

@@ -18,7 +18,7 @@ from pfspark.spark.runtime.tuning import max_tasks
 from pfspark.spark.scratch import spill
 from pfspark.storage.delta import delta_rs
 from pfspark.storage.remote.files import DataFile
-from pfspark.storage.remote.parquet import ParquetReader, RowGroup
+from pfspark.storage.remote.parquet import ParquetReader, RowGroup, candidate_files
 
 BATCH_BYTES = 256 << 20
 """How much of a large transfer is held in temporary files at a time."""
@@ -42,6 +42,10 @@ class Selection:
     def _filtered_columns(self) -> pa.Schema:
         return pa.schema(delta_rs.referenced(arrow_schema_of(self.table), self.row_filter))
 
+    def candidate_files(self) -> list[DataFile]:
+        """Return the files that must be opened."""
+        return candidate_files(self.files, self.row_filter, self._filtered_columns)
+
     def matches(self) -> Iterator[tuple[RowGroup, int]]:
         """Yield the row groups that may have matching rows, each with an upper bound on the number of matches."""
         if self.groups is not None:
@@ -53,6 +57,10 @@ class Selection:
         needed = arrow_schema_of(self.table, [*dict.fromkeys((*names, *self._filtered_columns.names))])
         for page in self.reader.pages([group for group, _ in self.matches()], needed):
             yield delta_rs.filtered(page, self.row_filter).select(names)
+
+    def read(self, schema: pa.Schema) -> pa.Table:
+        """Return the columns of `schema` of all the rows."""
+        return pa.concat_tables([schema.empty_table(), *self.pages(schema.names)])
 
     def fetch(self, row_filter: pc.Expression, names: Sequence[str]) -> Fetched:
         """Return the rows that also match another filter, unless they exceed the limits of the cache."""

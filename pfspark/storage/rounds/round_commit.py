@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING
 
 from pfspark.errors import LakeError, OtherWriterError, PfsparkError
 from pfspark.model.constants import RoundKind
-from pfspark.spark.data.conversion import rows_of, to_records
+from pfspark.spark.data.conversion import rows_of
 from pfspark.storage.backends.backend import Backend
 from pfspark.storage.backends.spark.commits import MAX_ATTEMPTS
 from pfspark.storage.backends.table_rows import conform
@@ -190,7 +190,7 @@ class LedgerWriter:
             raise self._conflict_error(round, writers)
 
     def _writers_of(self, round: int) -> list[str]:
-        return [row["writer"] for row in to_records(self._tables.reader.read_ledger().where(f"round = {round}").select("writer"))]
+        return [*ledger_queries.rows_of_rounds(self._tables, [round], ["writer"])["writer"].to_pylist()]
 
     def forget_rounds(self, ledger_version: int) -> None:
         """Record in the lock file that a repair has ended the ledger at this version."""

@@ -11,6 +11,7 @@ from dataclasses import replace
 from pfspark.errors import LakeError, PfsparkError, RefusedError, UsageError
 from pfspark.spark.runtime.quiet_logging import suppress_error_logs
 from pfspark.storage.failures import SPARK_ERRORS, error_text, read_cause, short_cause
+from pfspark.storage.remote.log_end import LogEnd, find_log_end
 from pfspark.sync.activity import Activity
 from pfspark.sync.clock import ClockWarnings
 from pfspark.sync.exclusion import Renew
@@ -93,14 +94,18 @@ class _WatchedTable:
     def __init__(self, request: Request) -> None:
         self._request, self.lock_name = request, request.name.sql
         self._latest: Commit | None = None
+        self._log_end: LogEnd | None = None
 
     def wait(self, seconds: float) -> bool:
         time.sleep(seconds)
-        earlier = self._latest
+        if self._log_end and self._log_end.is_current():
+            return False
+        earlier, spark, name = self._latest, self._request.store.tables.spark, self._request.name
         try:
             with suppress_error_logs():
-                self._latest = read_history(self._request.store.tables.spark, self._request.name.sql, 1).latest
+                self._latest = read_history(spark, name.sql, 1).latest
         except SPARK_ERRORS as error:  # the pass reports it, unless the table has yet to be created
-            logger.info("Cannot read the history of %s: %s", self._request.name.shown, short_cause(error))
+            logger.info("Cannot read the history of %s: %s", name.shown, short_cause(error))
             self._latest = None
+        self._log_end = find_log_end(spark, name.path, self._latest.version) if name.path and self._latest else None
         return self._latest != earlier

@@ -7,13 +7,14 @@ import time
 
 import pyarrow.compute as pc
 
-from pfspark.storage.backends.spark.log import POLLED_TABLES
 from pfspark.storage.remote.files import DataFile, LakeFiles
 from pfspark.storage.remote.log import FollowedLog, TableVersion
 from pfspark.storage.remote.parquet import ParquetReader
 from pfspark.storage.remote.scan import Selection
-from pfspark.storage.rounds.ledger import LEDGER
+from pfspark.storage.rounds.ledger import LEDGER, USER_TABLES
 
+POLLED_TABLES = {LEDGER, *USER_TABLES} - {"content"}
+"""The tables in which a continuous run looks for new work."""
 REREAD_INTERVAL_S = 60.0
 """The shortest time between two reads of a table that stays damaged."""
 

@@ -17,7 +17,7 @@ from pfspark.storage.backends.peer.followed_lake import FollowedLake
 from pfspark.storage.backends.spark.location import Location
 from pfspark.storage.backends.spark.log import LogChecks, SparkLog
 from pfspark.storage.backends.spark.reader import DriverReader
-from pfspark.storage.remote.files import DataFile, concurrently
+from pfspark.storage.remote.files import concurrently, highest, row_count, total_size
 from pfspark.storage.remote.scan import RemoteScan
 from pfspark.storage.rounds.ledger import LEDGER
 
@@ -38,13 +38,12 @@ class PeerFileReader(DriverReader):
     ) -> pa.Table | None:
         """Read the row groups that may match `keep`, and return the rows that do. Return None if Spark is required."""
         selection = self._followed.select(name, version, pc.scalar(True) if keep is None else keep)
-        schema = arrow_schema_of(name, columns)
-        return selection and pa.concat_tables([schema.empty_table(), *selection.pages(schema.names)])
+        return selection and selection.read(arrow_schema_of(name, columns))
 
     def is_within(self, name: str, version: int | None, max_rows: int, max_bytes: int) -> bool:
         """Return whether the followed log of a table shows that it is within these limits."""
         files = self._followed.data_files(name, version)
-        return files is not None and _row_count(files) <= max_rows and sum(each.size for each in files) <= max_bytes
+        return files is not None and row_count(files) <= max_rows and total_size(files) <= max_bytes
 
     def with_fetch(self, relation: Relation, name: str, version: Callable[[], int | None], row_filter: pc.Expression) -> Relation:
         """Return a table's relation as a `RemoteScan`, or unchanged if only Spark can read that version."""
@@ -57,7 +56,7 @@ class PeerFileReader(DriverReader):
 
     def _ledger_statistics(self) -> tuple[int | None, int | None]:
         files = self._followed.data_files(LEDGER, None) or []
-        return _row_count(files), max(((each.stats.get("maxValues") or {}).get("round") or 0 for each in files), default=None)
+        return row_count(files), highest(files, "round")
 
 
 class MountedFileReader(PeerFileReader, DeltaRsReader):
@@ -90,7 +89,3 @@ class MountedReader(LocalReader):
                 paths = [f"{name}/{each}" for each in mounted.names(name) if each.endswith(".parquet")]
             list(concurrently(lambda path: mounted.read(path, 0, 0), paths))
         return super().read_raw(name, version)
-
-
-def _row_count(files: Sequence[DataFile]) -> int:
-    return sum(each.stats.get("numRecords") or 0 for each in files)

@@ -82,6 +82,7 @@ class Commits:
             yield
         finally:
             self._memory.write_count += 1
+            self._memory.commit_attempts[name] += 1
         self.sync(name)
 
     def _prepare(self, name: str) -> None:

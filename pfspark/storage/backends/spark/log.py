@@ -2,27 +2,18 @@
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Callable, Iterable, Sequence
 from enum import Enum, auto
 from pathlib import Path
 from typing import TypeVar
 
-from pfspark.errors import LakeError
 from pfspark.spark import connect
 from pfspark.spark.runtime.quiet_logging import suppress_error_logs
 from pfspark.storage.backends.memory import Memory
 from pfspark.storage.backends.spark.location import Location
 from pfspark.storage.delta.history import Commit, HistoryReader, is_append_only, is_maintenance, overwrites
-from pfspark.storage.failures import SPARK_ERRORS, is_missing, read_error, short_cause
-from pfspark.storage.remote.log import FollowedLog
-from pfspark.storage.rounds.ledger import LEDGER, USER_TABLES
+from pfspark.storage.failures import SPARK_ERRORS, is_missing, read_error
 from pfspark.storage.sidecars.locks import UNKNOWN_VERSION
-
-logger = logging.getLogger(__name__)
-
-POLLED_TABLES = {LEDGER, *USER_TABLES} - {"content"}
-"""The tables in which a continuous run looks for new work."""
 
 T = TypeVar("T")
 
@@ -51,19 +42,13 @@ class SparkLog:
         self._history = HistoryReader(location.name)
         self._last_commits: dict[str, Commit] = {}
         """The commit that `version` last found for each table."""
-        self._polled_logs: dict[str, FollowedLog] = {}
 
     def change_marker(self, name: str) -> object:
-        """Return a value that changes with each commit to a table that is polled, or None if that takes a query."""
-        if (files := self._location.driver_files) is None or name not in POLLED_TABLES:
-            return None
-        try:
-            version = self._polled_logs.setdefault(name, FollowedLog(files, name)).latest()
-        except (LakeError, *SPARK_ERRORS) as error:
-            logger.info("Querying table %s, because its log cannot be followed: %s", name, short_cause(error))
-            return None
-        # Some log stores publish a commit file after the write has returned.
-        return version.status and (version, self.memory.write_count)
+        """Return a value that changes with each commit to a table, or None if that takes a query."""
+        return None
+
+    def forget_files(self) -> None:
+        """Make later reads open every file again. Spark always does."""
 
     def unless_changed(self, name: str, subject: str, query: Callable[[], T]) -> T:
         """Run a query on a table, or return the last result for this `subject` if the table is known to be unchanged."""
@@ -72,7 +57,7 @@ class SparkLog:
 
     def version(self, table: str) -> int:
         """Return the latest version of a table."""
-        return self.unless_changed(table, "version", lambda: self._query_versions([table])[table])
+        return self._query_versions([table])[table]
 
     def last_seen_version(self, table: str) -> int:
         """Return the result of the last query for a table's version, or look it up if there was none."""

@@ -52,6 +52,7 @@ class Recovery(ABC):
 
     def damaged_files(self, last_row: Callable[[], LedgerRow], optional_tables: Callable[[], Sequence[str]]) -> list[Damage]:
         """Return the files of the last round and the optional tables that are found to be damaged without a query."""
+        self._log.forget_files()  # so that the queries that follow meet the damage
         return []
 
     def first_damaged_file(self, name: str) -> str | None:
