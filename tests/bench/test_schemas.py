@@ -3,8 +3,8 @@
 pytest --bench -s tests/bench/test_schemas.py [-k "small_tables | log | tpch | memory"] [--bench-items 100000]
 
 Each case runs in a new process with the default heap, in which a small schema has been replicated. Times include the calls at
-both hosts. TPC-H needs `pip install tpchgen-cli`, and its scale is a millionth of `--bench-items`. PostgreSQL (Debian's
-`postgresql`) has default settings, and its subscriber copies the tables of a publication.
+both hosts. TPC-H needs `pip install tpchgen-cli` (version 4), and its scale is a millionth of `--bench-items`. PostgreSQL
+(Debian's `postgresql`) has default settings, and its subscriber copies the tables of a publication.
 """
 
 import json
@@ -80,23 +80,32 @@ def merge_feed(spark, source, target):
 
 
 def log(spark, eu, us, root, size):
-    """The log has no change feed. The baseline appends the new rows, read from Delta, to a table of its own."""
-    bulk, rows, table, costs = session_for_rows(spark, BULK_ROWS), 10 * size, eu["log"], []
-    bulk.sql(f"CREATE TABLE {table.name} USING delta AS {rows_query(f'range({rows})')}")
-    first_s, _ = carry(eu, us)
-    for number in range(4):
-        first, new = rows + number * size // 10, str(root / f"new {number}")
-        bulk.sql(rows_query(f"range({first}, {first + size // 10})")).write.format("delta").save(new)
+    """The same appends go to a short log, and again after it has grown to a hundred times their size. It has no change feed."""
+    bulk, table, batch = session_for_rows(spark, BULK_ROWS), eu["log"], size // 10
+    bulk.sql(f"CREATE TABLE {table.name} USING delta AS {rows_query(f'range({2 * batch})')}")
+    carry(eu, us)
+    short = appends(spark, eu, us, root, range(2 * batch, 5 * batch, batch))
+    bulk.sql(f"INSERT INTO {table.name} {rows_query(f'range({5 * batch}, {100 * batch})')}")
+    carry(eu, us)
+    long = appends(spark, eu, us, root, range(100 * batch, 103 * batch, batch))
+    assert fingerprint(bulk, table.name) == fingerprint(bulk, us["log"].name)
+    return {"short": short, "long": long, "table_mb": size_of(table.path) / 1e6}
+
+
+def appends(spark, eu, us, root, starts):
+    """Return the median seconds, baseline and megabytes read. The baseline appends the same rows to another table."""
+    bulk, costs = session_for_rows(spark, BULK_ROWS), []
+    for first in starts:
+        new = str(root / f"new {first}")
+        bulk.sql(rows_query(f"range({first}, {first + starts.step})")).write.format("delta").save(new)
         appender = bulk.read.format("delta").load(new).write.format("delta").mode("append")
-        appender.save(str(table.path))
+        appender.save(str(eu["log"].path))
         baseline, _ = timed(lambda appender=appender: appender.save(str(root / "bare")))
         before = jvm_counters(spark)[0]
         seconds, written = carry(eu, us)
-        assert written == size // 10
+        assert written == starts.step
         costs.append((seconds, baseline, jvm_counters(spark)[0] - before))
-    assert fingerprint(bulk, table.name) == fingerprint(bulk, us["log"].name)
-    medians = [*map(statistics.median, zip(*costs[1:], strict=True))]
-    return {"first_s": first_s, "append": medians, "new_mb": size_of(new) / 1e6, "table_mb": size_of(table.path) / 1e6}
+    return [*map(statistics.median, zip(*costs, strict=True))]
 
 
 def tpch(spark, eu, us, root, _size):
@@ -153,13 +162,13 @@ def test_small_tables(measure):
 
 def test_append_to_a_log_reads_only_the_new_rows(measure):
     result = measure(log)
-    seconds, baseline, megabytes = result["append"]
-    print(f"The first copy of {result['table_mb']:,.0f} MB takes {result['first_s']:.0f} s.")
-    print(
-        f"An append of {result['new_mb']:.1f} MB: {megabytes:.0f} MB read, {seconds:.1f} s, {seconds / baseline:.1f} times "
-        f"{baseline:.1f} s"
-    )
-    assert megabytes < 30 + 20 * result["new_mb"]
+    for length in "short", "long":
+        seconds, baseline, megabytes = result[length]
+        print(
+            f"An append to the {length} log: {megabytes:.0f} MB read, {seconds:.1f} s, {seconds / baseline:.1f} times the "
+            "baseline"
+        )
+    assert result["long"][2] - result["short"][2] < max(10, result["table_mb"] / 50)
 
 
 def test_memory_is_bounded_with_many_tables(measure):
@@ -177,7 +186,7 @@ def test_first_copy_of_tpch(measure, tmp_path, pytestconfig):
     generator = shutil.which("tpchgen-cli", path=Path(sys.executable).parent) or pytest.skip("Install tpchgen-cli.")
     scale = str(pytestconfig.getoption("--bench-items") / 1e6)
     for form in "parquet", "csv":
-        subprocess.run([generator, "-s", scale, "--format", form, "--output-dir", tmp_path], check=True, capture_output=True)
+        subprocess.run([generator, form, "-s", scale, "--output-dir", tmp_path], check=True, capture_output=True)
     result = measure(tpch)
     seconds, baseline = result["seconds"], result["baseline"]
     print(f"{result['rows']:,} rows: {seconds:.0f} s, {seconds / baseline:.1f} times the baseline's {baseline:.1f} s")

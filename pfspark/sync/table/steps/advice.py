@@ -28,8 +28,8 @@ def advise_feed(observed: Observation) -> None:
     table, state = observed.table, observed.state or observed.former_state
     if table and schema_changes.allows_feed(table.schema) and not (table.has_feed or (state and state.is_feed_advised)):
         logger.warning(
-            "Table %s has no change feed, so each pass after a change compares all its rows. For faster passes, run "
-            "`ALTER TABLE %s SET TBLPROPERTIES (%s = true)`.", table.name.shown, table.name.sql, CHANGE_FEED,
+            "Table %s has no change feed, so each pass after an update or a deletion compares all its rows. For faster passes, "
+            "run `ALTER TABLE %s SET TBLPROPERTIES (%s = true)`.", table.name.shown, table.name.sql, CHANGE_FEED,
         )  # fmt: skip
 
 
