@@ -83,9 +83,9 @@ def for_reading(location: Location, is_expected: Callable[[str], bool]) -> Readi
         log, driver = LocalLog(location), DeltaRsReader(location)
         checks = LocalLogChecks(location, log, is_expected)
         return Reading(log, checks, driver, LocalReader(location, log, checks, driver), LocalSidecars(location.path))
-    if (files := location.driver_files) is None:
+    if isinstance(location, SchemaLocation):
         return _with_spark(location, SparkLog(location), LogChecks(), DriverReader())
-    url_log = UrlLog(location, files)
+    url_log = UrlLog(location)
     return _with_spark(location, url_log, LogChecks(), UrlReader(url_log))
 
 

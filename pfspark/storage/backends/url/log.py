@@ -35,20 +35,34 @@ class UrlLog(SparkLog):
     That request looks for the next commit. The last commit is checked too after this process has written the table, every
     few minutes, and always in the ledger, which therefore shows at once that the lake has been replaced.
 
-    Attributes:
-        parquet: The reader of the data files. It keeps small ones, which never change.
+    If the session does not let the driver open files, as through Spark Connect, every lookup is a query.
     """
 
-    def __init__(self, location: Location, files: LakeFiles) -> None:
+    def __init__(self, location: Location) -> None:
         super().__init__(location)
-        self._files = files
-        self.parquet = ParquetReader(files)
+        self._parquet: ParquetReader | None = None
         self._logs: dict[str, FollowedLog] = {}
         self._checks: dict[str, _Check] = {}
 
+    @property
+    def can_follow(self) -> bool:
+        """Whether the driver can open the files. Finding that out starts the session."""
+        return self._location.driver_files is not None
+
+    @property
+    def parquet(self) -> ParquetReader:
+        """The reader of the `data_files`. It keeps small ones, which never change."""
+        parquet = self._parquet = self._parquet or ParquetReader(self._files)
+        return parquet
+
+    @property
+    def _files(self) -> LakeFiles:
+        assert self._location.driver_files is not None
+        return self._location.driver_files
+
     def forget_files(self) -> None:
         """Make later reads open every file again."""
-        self.parquet, self._logs, self._checks = ParquetReader(self._files), {}, {}
+        self._parquet, self._logs, self._checks = None, {}, {}
         self.memory.forget_results()
 
     def change_marker(self, name: str) -> TableVersion | None:
@@ -80,6 +94,8 @@ class UrlLog(SparkLog):
 
     def data_files(self, name: str, version: int | None) -> list[DataFile] | None:
         """Return the files of a version, by default the latest, or None if only Spark can read it."""
+        if not self.can_follow:
+            return None
         try:
             found = self.change_marker(name) if version is None else self._log(name).at(version)
         except (LakeError, *SPARK_ERRORS) as error:
@@ -89,6 +105,8 @@ class UrlLog(SparkLog):
 
     def latest(self, name: str) -> TableVersion | None:
         """Return the latest version of a table, or None if its log cannot be followed."""
+        if not self.can_follow:
+            return None
         check, attempts = self._checks.get(name), self.memory.commit_attempts[name]
         try:
             if name != LEDGER and (recent := self._recent(name)) and not self._log(name).has_commit(recent.number + 1):

@@ -33,8 +33,8 @@ class UrlReader(DriverReader):
 
     @property
     def is_available(self) -> bool:
-        """True, because the driver can open the files."""
-        return True
+        """Whether the driver can open the files."""
+        return self._log.can_follow
 
     def arrow(
         self, name: str, version: int | None = None, keep: pc.Expression | None = None, columns: Sequence[str] = ()
