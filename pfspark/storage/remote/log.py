@@ -182,10 +182,8 @@ class FollowedLog:
             for removed in actions["remove"]:
                 files.pop(removed["path"], None)
             files |= {added["path"]: self._data_file(added) for added in actions["add"]}
-            is_plain, metadata = (
-                version.is_plain and _is_plain(actions),
-                object() if actions.get("metaData") else version.metadata,
-            )
+            is_plain = version.is_plain and _is_plain(actions)
+            metadata = object() if actions.get("metaData") else version.metadata
             version = TableVersion(number, status, files, is_plain, base.history, metadata, _history_entry(number, actions))
         return version
 

@@ -22,7 +22,7 @@ from pfspark.storage.rounds.ledger import LEDGER
 logger = logging.getLogger(__name__)
 
 MAX_BYTES = 8 << 20
-"""The total size of the files that one read may open. Executors transfer more than that sooner than the driver."""
+"""The total size of the files that one read may open. It limits what the driver transfers and decodes."""
 
 
 class UrlReader(DriverReader):
