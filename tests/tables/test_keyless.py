@@ -36,7 +36,7 @@ def logs(copies):
 
 
 @pytest.mark.integration
-def test_equal_rows_stay_distinct_and_appends_read_only_their_files(logs, tmp_path):
+def test_equal_rows_stay_distinct_and_appends_read_only_their_files(logs, tmp_path, caplog):
     a, b, _ = logs
     assert (a.send(key=False), b.sync()) == ({"pulled": 5}, {"pushed": 5})
 
@@ -60,6 +60,7 @@ def test_equal_rows_stay_distinct_and_appends_read_only_their_files(logs, tmp_pa
     assert a.sync() == {"pushed": 1, "known": 7} and values(a, b) == "aabddexy"
     before = commits(tmp_path)
     assert (b.sync(), commits(tmp_path), b.conflicts("v")) == ({"known": 8}, before, [])
+    assert "has no change feed" not in caplog.text
 
 
 @pytest.mark.exhaustive

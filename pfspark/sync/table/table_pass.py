@@ -206,7 +206,7 @@ def _carry_out(
     if send(decisions, held, log.reports):
         log.has_edits = True
         log.counts.update(pulled=totals.sent_rows, deleted=totals.sent_deletions)
-    advise_feed(observed)
+    advise_feed(plan)
     advise_identity(plan)
     due, state = compaction.schedule(observed.request, observed.listing, state, totals.sent)
     supervisor.renew()

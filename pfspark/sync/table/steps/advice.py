@@ -23,10 +23,15 @@ MIN_IDENTITY_STEP = 10
 _WARNED_BUCKETS: set[str] = set()
 
 
-def advise_feed(observed: Observation) -> None:
-    """Log that a change feed would be faster, unless the table has one, cannot have one, or an earlier pass has said so."""
-    table, state = observed.table, observed.state or observed.former_state
-    if table and schema_changes.allows_feed(table.schema) and not (table.has_feed or (state and state.is_feed_advised)):
+def advise_feed(plan: Plan) -> None:
+    """Log that a change feed would be faster, unless the table has one, cannot have one, or an earlier pass has said so.
+
+    A table without a key gains nothing from a feed, because a pass counts all its rows after an update or a deletion.
+    """
+    table, state = plan.observed.table, plan.observed.state or plan.observed.former_state
+    if not (table and plan.columns.key) or table.has_feed or (state and state.is_feed_advised):
+        return
+    if schema_changes.allows_feed(table.schema):
         logger.warning(
             "Table %s has no change feed, so each pass after an update or a deletion compares all its rows. For faster passes, "
             "run `ALTER TABLE %s SET TBLPROPERTIES (%s = true)`.", table.name.shown, table.name.sql, CHANGE_FEED,

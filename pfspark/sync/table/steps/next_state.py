@@ -41,7 +41,7 @@ def next_state(decisions: Decisions, held: Held, notices: Sequence[Notice]) -> S
         options=plan.options_digest,
         searched_sets=observed.listing.digest if totals.unavailable else "",
         held=[*held.by_direction],
-        is_feed_advised=was_feed_advised or bool(table and not table.has_feed),
+        is_feed_advised=was_feed_advised or bool(table and plan.columns.key and not table.has_feed),
         known=decisions.known_rows + totals.shown_edits + totals.written,
         notices=[*notices],
     )
