@@ -1,4 +1,7 @@
-"""Publishing the results of a lake's queries as ordinary Delta tables, for time travel in plain SQL."""
+"""Publishing the results of a lake's queries as ordinary Delta tables, for time travel in plain SQL.
+
+No progress is stored in the lake, so any publication repairs a failed one.
+"""
 
 from __future__ import annotations
 

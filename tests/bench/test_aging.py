@@ -1,6 +1,9 @@
 """Hosts after a year of use, and during maintenance. No timing is asserted.
 
 pytest --bench -s tests/bench/test_aging.py
+
+The generated rounds write only the ledger, so their rows are smaller than real ones. Warm times are medians of seven runs, in
+which the old and the new hosts alternate.
 """
 
 import os

@@ -9,6 +9,9 @@ pytest --bench -s tests/bench/test_bulk.py -k task_time [--bench-items 250000] [
 
 This profiles the round that numbers and sends a million mails at a host, and their pull by another, from Spark's task metrics.
 Each checkout runs `bulk_rounds.py` in a new process with a supplied `local[2]` session. The bare copy checks the hashes.
+
+The largest costs of the source's round are appending `changes` and `receipts`, numbering and packing. A step can take twice as
+long until the JVM has compiled its code, so single steps vary widely between runs.
 """
 
 from __future__ import annotations

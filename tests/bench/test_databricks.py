@@ -3,6 +3,10 @@
     pytest --bench -s tests/bench/test_databricks.py [--bench-baseline=CHECKOUT] [-k dedicated]
 
 Each checkout gets a new JVM. The numbers of calls are asserted, and the times are reported.
+
+The second pair of rounds is timed, without the optimizing compiler, with two shuffle partitions and with the manual's settings
+for small lakes. Steps take half of that time on the dedicated path, and 62% on the serverless one, where code generation cannot
+be turned off and takes half of each step. The rest goes into looking up versions, committing the ledger row, appends and digests.
 """
 
 from contextlib import nullcontext

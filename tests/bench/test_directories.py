@@ -4,6 +4,9 @@ pytest --bench -s tests/bench/test_directories.py [--bench-items 2000]
 
 It needs Debian's `unison`, which copies the same tree to an empty directory. pfspark pulls it into a lake, runs a round and
 pushes it to an empty directory, in a warm session. File sizes are log-normal, with a median of 8 KB and a mean of about 35 KB.
+
+The files total about 700 MB. The largest cost of a first sync is flushing each written file before its rename, followed by
+reading and hashing each file twice.
 """
 
 import os

@@ -1,6 +1,8 @@
 """The cost of syncing commits, against the same work with PFSPARK_FSYNC=off.
 
 pytest --bench -s tests/bench/test_durability.py
+
+The two lakes alternate, and the figures are medians of 20.
 """
 
 import time

@@ -11,6 +11,12 @@ The test of real sizes has 50,000 mails that average 50 KB, of which one in 10,0
 - Dovecot (Debian's `dovecot-core`): see `tests.support.dovecot.sync`. It is slow, so it fills only one target.
 
 All contenders call fsync. Task time is the sum of the run times of Spark's tasks.
+
+One local session serves all hosts, after a warm-up with 100,000 other mails. Each size takes about 8 minutes. PostgreSQL's two
+subscribers run concurrently, and pfspark's targets in turn. The time for one more mail is a median of five.
+
+With a local master, the driver first copies a mounted peer's rows to temporary files, which does not count as task time. A pull
+also writes the change rows twice, first to scratch storage so that a failing peer cannot fail the commit.
 """
 
 from __future__ import annotations

@@ -3,6 +3,9 @@
 No timing is asserted.
 
 pytest --bench -s tests/bench/test_lakes.py
+
+The simulated round is averaged over ten hours, without setup. With many folders, the extra time goes into opening Delta tables
+and scanning the agenda and folder names.
 """
 
 from __future__ import annotations

@@ -5,6 +5,10 @@ pytest --bench -s tests/bench/test_large_files.py
 It needs 25 GB of disk space, FUSE, and Debian's `syncthing`, `sshfs` and `openssh-sftp-server`. Both hosts run in one new process
 with the default heap, which a small file has warmed up. Its passes start without a wait, so the baseline is Syncthing with its
 shortest wait for events, one second.
+
+The stages of a copy run one after another. The pull is the longest of a first copy, and writing the file is the longest after an
+append. A first copy hashes each byte six times, which is the largest cost on a processor without SHA-256 instructions. It writes
+each byte four times: to both lakes, to a temporary file during the pull, and to the target.
 """
 
 import hashlib

@@ -7,6 +7,8 @@ its flush. After every 250, a second host in that process catches up and saves a
 shortened, the JIT compiler has its default thresholds, the heap uses huge pages, and old Delta log files are deleted. `maintain`
 does not run. The last sample is compared with the one after a sixth of the bursts.
 `resources.Sample` describes the columns.
+
+The default of 3,000 bursts takes two and a half hours on two Xeon cores of 2 GHz.
 """
 
 import json

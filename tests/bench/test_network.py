@@ -4,6 +4,9 @@ pytest --bench -s tests/bench/test_network.py
 
 It needs FUSE and Debian's `sshfs`, `openssh-sftp-server` and `syncthing`. Each host is a `sync --watch` process with its own JVM.
 The baselines are the same hosts without the delay, and Syncthing with it. Syncthing waits as long after a save as pfspark.
+
+Saves with and without the delay alternate, after three that warm up both JVMs. Their times are medians of five, and Syncthing's
+is a median of three.
 """
 
 import os

@@ -4,6 +4,9 @@ pytest --bench -s tests/bench/test_organization.py [--bench-folders 10000 --benc
 
 The organization has the profile `exchange_2007` and one local lake. Each folder has three replicas in three sites, and gets ten
 items. Each size is compared with the first, which also pays for warming up the JVM. No timing is asserted.
+
+Both sizes together take 30 minutes, and the task time of each step is printed. Backfill and status messages are limited by
+reading the state tables that exceed the driver cache, such as `folder_properties`, which has 60 rows per folder.
 """
 
 import time

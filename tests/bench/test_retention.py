@@ -3,6 +3,8 @@
 pytest --bench -s tests/bench/test_retention.py
 
 It needs 10 GB of disk space. The saves add files but no rows, so the times exclude the cost of more data.
+
+The time of a save is a median of seven runs, in which the old and the new lake alternate.
 """
 
 import json

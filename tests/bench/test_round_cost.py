@@ -1,6 +1,8 @@
 """One more mail between two hosts, in full lakes and after many rounds, compared with empty lakes. No timing is asserted.
 
 pytest --bench -s tests/bench/test_round_cost.py [-k full] --bench-items 300000
+
+The measured lakes alternate with new ones. The figures are medians of 11 mails, or of the last 30 rounds.
 """
 
 from datetime import timedelta

@@ -5,6 +5,9 @@ pytest --bench -s tests/bench/test_schemas.py [-k "small_tables | log | tpch | m
 Each case runs in a new process with the default heap, in which a small schema has been replicated. Times include the calls at
 both hosts. TPC-H needs `pip install tpchgen-cli` (version 4), and its scale is a millionth of `--bench-items`. PostgreSQL
 (Debian's `postgresql`) has default settings, and its subscriber copies the tables of a publication.
+
+On two Xeon cores of 2 GHz, allow 15 minutes for each case, and an hour for `-k memory`. An append to the log takes about 90 jobs
+at each host, where the baseline is one write. An unchanged table takes the two jobs of `DESCRIBE HISTORY`.
 """
 
 import json

@@ -4,6 +4,9 @@
 
 Each contender runs in a new process. The cold measures need a baseline. In `test_twenty_changes`, that checkout runs its own copy
 of `SCRIPT`, which matches its imports.
+
+The supplied session has the settings of Delta's quick start. A new JVM spends about half of its CPU time on compiling, and most
+of the rest on loading classes and planning.
 """
 
 import json

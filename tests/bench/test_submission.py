@@ -7,6 +7,9 @@ Each size runs in a new process. The rows have distinct bodies of 1 KB, and are 
     pytest --bench -s tests/bench/test_submission.py -k upserts
 
 This compares a round that upserts existing keys with the round that posted them, in the session of the tests.
+
+The times of `submit` are medians of three. Its appends take little longer than the bare job. The rest is the cost of evaluating
+the input only once: rows go to scratch storage, and are reread for validation and to find equal bodies.
 """
 
 import json

@@ -6,6 +6,9 @@ The tables are those of `test_tables`, with 100,000 consecutive IDs in each file
 the passes and the rounds of both hosts. Bytes are those that the JVM reads according to Linux (`rchar`), so they include
 shuffles. Spark's own metric misses Parquet's vectored reads. Each figure is the median of some repetitions that follow a first
 one.
+
+On two Xeon cores of 2 GHz, allow 45 minutes for `-k key_order`. About half of the bytes of a small append are Spark's own
+classes, which it reads again to check closures. They vary by 2 MB between runs.
 """
 
 import json

@@ -3,6 +3,9 @@
 Install notmuch, clone https://github.com/notmuch/notmuch, and run:
 
 pytest tests/mail/test_notmuch.py --notmuch-corpora=notmuch/test/corpora
+
+On the 263 mails of the corpora `default` and `lkml`, both find the same files for each sender, each day, 50 recipients and 11
+words.
 """
 
 from __future__ import annotations

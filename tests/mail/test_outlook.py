@@ -1,4 +1,10 @@
-"""Conversion of PST and MSG files to MIME."""
+"""Conversion of PST and MSG files to MIME.
+
+To test files written by Outlook, copy the `.pst` and `.msg` test documents of the GitHub repositories `apache/tika` and
+`rjohnsondev/java-libpst` into a directory, and run:
+
+pytest tests/mail/test_outlook.py --outlook-samples=DIRECTORY
+"""
 
 import email
 import email.policy

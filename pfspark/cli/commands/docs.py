@@ -19,7 +19,7 @@ from pfspark.model.schemas import OPTIONAL_TABLES, TABLES
 from pfspark.model.table import Column
 from pfspark.model.units import did_you_mean
 
-CONTRIBUTOR_TOPICS = ("architecture", "testing", "benchmarks")
+CONTRIBUTOR_TOPICS = ("architecture", "testing")
 TOPIC_GROUPS = {
     "Start": ("index", "concepts", "tutorial"),
     "Tables and DataFrames": ("replicate", "table-sync", "dataframes"),
@@ -35,6 +35,7 @@ TOPICS = tuple(topic for topics in TOPIC_GROUPS.values() for topic in topics)
 USER_TOPICS = tuple(topic for topic in TOPICS if topic not in CONTRIBUTOR_TOPICS)
 FORMER_TOPICS = {
     "backups": "recovery",
+    "benchmarks": "performance",
     "event-logs": "troubleshooting",
     "import-export": "mail-archives",
     "large-files": "documents",

@@ -1,10 +1,11 @@
-"""Digests of table rows in format 5. They detect damage, not forgery, and depend on neither row order nor partitioning.
+"""Digests of table rows since format 5. They detect damage, not forgery, and depend on neither row order nor partitioning.
 
-Each row is hashed with `xxhash64`, and a digest is the SHA-256 of the number of rows and the sum of their hashes. Each task
-returns partial sums, so no row is shuffled or sorted.
+Each row is hashed with `xxhash64`, in schema order. A digest is the SHA-256 of `COUNT:SUM`, the number of rows and the exact sum
+of their hashes. Each task returns partial sums, so no row is shuffled or sorted.
 
-`xxhash64` skips nulls, so each value that is not null is preceded by its name, and each element of an array is hashed by itself.
-A null column contributes nothing, which keeps earlier digests valid when a nullable column is added.
+`xxhash64` skips nulls, so each value that is not null is preceded by its name. An array contributes the hash of each element, and
+a map those of its sorted entries. A null column contributes nothing, which keeps earlier digests valid when a nullable column
+is added.
 """
 
 from __future__ import annotations
