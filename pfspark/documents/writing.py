@@ -15,7 +15,10 @@ from pfspark.mail.trees import TreeFolder
 
 
 class Document(NamedTuple):
-    """A version to export. `identifier` is the item ID or, if the version lost a conflict, its own number."""
+    """A version to export. `identifier` is the item ID or, if the version lost a conflict, its own number.
+
+    `mtime_ns` is the item property of that name or, if the version has none, the time of its edit.
+    """
 
     folder: str
     name: str

@@ -1,4 +1,8 @@
-"""The comparison of texts in a search. It runs on the executors, because Spark has no function for Unicode normalization."""
+"""The comparison of texts in a search. It runs on the executors, because Spark has no function for Unicode normalization.
+
+A word matches as a substring. Results can therefore differ from those of an indexer such as notmuch, which matches whole words by
+their stems and also searches text attachments.
+"""
 
 from __future__ import annotations
 

@@ -6,6 +6,13 @@ the old text would return. Each version therefore has a *source*, which a repeti
 
 Both facts are suffixes of edit IDs. Those replicate even for a deletion, and an undeletion does not inherit them. Predecessor
 lists cannot serve instead: after a split, they also include the versions that live on in other items.
+
+So if one site deletes a conflict copy while another saves the main file, only that save remains. The old text still returns in
+three cases:
+
+- Another site has moved the file meanwhile. The text stays at the new place.
+- The file was excluded, or a killed pass was about to write it, so the sync cannot know which version the user saw.
+- One site made its change with a command such as `resolve`, whose edit IDs have no suffix.
 """
 
 from __future__ import annotations

@@ -168,6 +168,8 @@ def _requested_options(options: Options, request: AdminRequest) -> Options:
 def delegate_reset(store: Store, name: str, options: Options, reports: Reports) -> Counts | None:
     """Let the sync that is watching the target make a reset or a reseed, and return its totals. Otherwise return None.
 
+    The request travels through the lake, so the caller needs neither access to the target nor its password.
+
     Raises:
         RefusedError: If its pass fails, or it does not get to the request.
     """

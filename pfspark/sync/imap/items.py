@@ -146,6 +146,8 @@ def copies(identified: DataFrame) -> DataFrame:
     An import or a sync puts the occurrence into the edit ID, and other items are counted. Sites therefore keep the larger number
     of copies, not the sum. A deletion by a sync also covers older items that its site had not received. Any other deletion covers
     only its item, so that users can remove a duplicate. The earlier body of a modified item is a former copy.
+
+    An item is pushed only after a round has ingested it, because the round may still refuse its edit.
     """
     _, numbered = mail_ids.identity_and_occurrence("edit_id")
     counted = Window.partitionBy("pair", "identity", numbered.isNull()).orderBy("posted_us", "folder", "item")

@@ -157,7 +157,10 @@ class _MailboxTree(Tree):
         return name, container_of(status)
 
     def remove(self, name: str) -> None:
-        """Delete an empty mailbox. IMAP would also delete one that has just received mail, so it is renamed and checked first."""
+        """Delete an empty mailbox. IMAP would also delete one that has just received mail, so it is renamed and checked first.
+
+        If the pass is interrupted, the mailbox keeps the suffix `REMOVING` until the next push gives it its name back.
+        """
         server, hidden = self._server, name + REMOVING
         with _as_refusal():
             if server.status(name).messages:
