@@ -30,7 +30,11 @@ def proven_orders(timestamps: Iterable[str]) -> dict[bool, str]:
 
 @dataclass
 class DateParser:
-    """Parses timestamps in one date order. If the order is unknown, `notice` records the first assumption that mattered."""
+    """Parses timestamps in one date order, with dates such as `2009-03-24`, `24.03.2009`, `24/03/2009` or `3/24/09`.
+
+    If the order is unknown, an ambiguous date is taken as month first with slashes, and as day first with dots or hyphens.
+    `notice` records the first assumption that mattered.
+    """
 
     day_first: bool | None
     notice: str = ""

@@ -40,7 +40,14 @@ def id_by_wording(text: str) -> int | None:
 
 
 def problem_id(record: Record) -> int | None:
-    """Return the event ID of a record if it is a replication error or warning."""
+    """Return the event ID of a record if it is a replication error or warning.
+
+    A record from another source than `MSExchangeIS` never is. Any other is one if:
+
+    - it has a known ID or English wording of an error, or a category such as `Replication Errors`, whatever its level, or
+    - it names its source, has a replication category or an ID from 3000 to 3099, and its level is error or warning. In an export
+      without levels, it counts unless its ID is that of an ordinary message or a replica removal.
+    """
     source, category = record.header.get("source", ""), record.header.get("category", "")
     if source and "msexchangeis" not in source.lower():
         return None

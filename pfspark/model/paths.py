@@ -21,6 +21,9 @@ _NEEDS_ESCAPE = re.compile(rf"[/\x00-\x1f\x7f-\x9f\ud800-\udfff]|%(?={_CODE})|\A
 def escape_name(name: str) -> str:
     """Convert any imported name to a valid folder name.
 
+    A slash or control character becomes `%` and two hex digits, and an undecodable byte becomes `%u` and its surrogate code, such
+    as `%uDCFF`. An empty name becomes `%empty`. A percent sign becomes `%25` only where it would be read as an escape.
+
     `unescape_name` reverses this unless the result would exceed 255 characters. Such a name is shortened and ends in a digest,
     which keeps different names apart.
 

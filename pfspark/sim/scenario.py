@@ -287,7 +287,8 @@ def _first_reissue(
     """Return the first step at which a newly added replica could reissue a change number in `holds`, and that number.
 
     `lowest` maps each incarnation of the store in `holds` to its lowest number. A replica can start a new incarnation when it is
-    added, when it is restored, and when a peer reports numbers of its current incarnation that it does not have.
+    added, when it is restored, and when a peer reports numbers of its current incarnation that it does not have. Message
+    timing is ignored, so a reissue is reported even if the scenario's messages would prevent it.
     """
     incarnations = issued = 0
     for step in executed:

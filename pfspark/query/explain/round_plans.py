@@ -79,7 +79,8 @@ def _physical_plan(state: ReplicationState, chain: Sequence[Node], rows: Mapping
     """Return the output of `DataFrame.explain` for the chain as a single query.
 
     Catalyst evaluates filters on local relations and removes the operators above an empty one. To keep the joins and windows
-    visible, a placeholder replaces each empty input, and every input if the result is empty.
+    visible, a placeholder replaces each empty input, and every input if the result is empty. It appears in the plan as
+    `Generate inline([])`.
     """
     spark, result = state.spark, chain[-1]
 

@@ -45,7 +45,7 @@ class EventLog:
 
 
 def replids(replicas: Iterable[Row], changes: Iterable[Row] = ()) -> dict[str, int]:
-    """Assign each origin a REPLID, starting at 2, in order of first appearance.
+    """Assign each origin a REPLID, in order of first appearance. They start at 2, because 1 belongs to the hierarchy.
 
     An origin first appears with a replica's incarnation or with one of its change numbers. Ties within a round are ordered by
     label, so the table as of an earlier round is a prefix of any later one. All stores share one table, unlike real servers.

@@ -3,7 +3,8 @@
 New data files are copied first, and are invisible without their log files. Those are staged, and one rename commits them all.
 Whoever opens the backup next moves them into place, so an interruption leaves either the previous backup or the new one.
 
-Files that only the retained history needs are compared by name, because a busy lake has about a million.
+A file that is new, or that the last round needs, is compared by size and copied again if it is incomplete. Files that only the
+retained history needs are compared by name, because a busy lake has about a million.
 """
 
 from __future__ import annotations

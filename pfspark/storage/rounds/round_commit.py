@@ -1,4 +1,8 @@
-"""The ledger writer, which claims round numbers and commits rounds."""
+"""The ledger writer, which claims round numbers and commits rounds.
+
+In a local lake, rounds and maintenance take turns at the writer lock. Elsewhere, maintenance marks its `opened` rows with its
+`Purpose`. A round that loses its number to such a row runs again, and first waits for a rewrite to commit.
+"""
 
 from __future__ import annotations
 
