@@ -1,4 +1,8 @@
-"""Run the steps that read a peer's tables: cancel those that stall, and tell the peer's failures from this lake's own."""
+"""Run the steps that read a peer's tables: cancel those that stall, and tell the peer's failures from this lake's own.
+
+A continuous run postpones a pull from a silent peer once. It waits for the whole timeout if a Spark job stalls or the pull stalls
+again, and for the reads on which a decision depends: to recover lost rounds, find an intact copy of a body, or erase a replica.
+"""
 
 from __future__ import annotations
 

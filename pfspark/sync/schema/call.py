@@ -1,4 +1,7 @@
-"""One call of `replicate`: find the tables and their folders, read the lake once for all of them, and make their passes."""
+"""One call of `replicate`: find the tables and their folders, read the lake once for all of them, and make their passes.
+
+An unchanged table costs one statement, which reads its history. An idle call commits only a sign of life, once an hour.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""The generations of a folder. Each reseed starts one, and only the change sets of the latest count."""
+"""The generations of a folder. Each reseed starts one, and only the change sets of the latest count.
+
+A generation begins with all rows of the reseeding table, so a site that was away or joins later needs no earlier one. It has no
+deletion marks for the rows that the reseed has removed.
+"""
 
 from __future__ import annotations
 

@@ -25,7 +25,7 @@ from pfspark.sync.table.row_identity import RowIdentity
 
 CHANGE_FEED, COLUMN_MAPPING = "delta.enableChangeDataFeed", "delta.columnMapping.mode"
 CREATED_BY = "pfspark.createdBy"
-"""The table property that has the marker of a table's creation by a sync."""
+"""The table property that marks a table as created by a sync. Only in such a table may a push enable Delta features."""
 _VIEW = ("EXPECT_TABLE_NOT_VIEW", "DELTA_UNSUPPORTED_DESCRIBE_DETAIL_VIEW")
 _NOT_DELTA = ("DELTA_ONLY_OPERATION", "DELTA_TABLE_ONLY_OPERATION")
 _ADJUSTING_COMMITS = 100
