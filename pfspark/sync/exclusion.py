@@ -27,6 +27,7 @@ from pfspark.storage.delta import table_creation
 from pfspark.storage.failures import SPARK_ERRORS, short_cause
 from pfspark.storage.snapshot import Snapshot
 from pfspark.storage.tables import Tables
+from pfspark.sync.health import PendingHealth
 from pfspark.sync.records import LeaseRecord
 
 logger = logging.getLogger(__name__)
@@ -42,14 +43,18 @@ _ALL_TABLES = r"([./])\*`?$"
 Renew = Callable[[], None]
 
 
-def exclusive(tables: Tables, scope: Mapping[str, str], *, is_deferred: bool = False) -> AbstractContextManager[Renew]:
+def exclusive(
+    tables: Tables, scope: Mapping[str, str], *, is_deferred: bool = False, pending: PendingHealth | None = None
+) -> AbstractContextManager[Renew]:
     """Exclude other syncs of the `endpoint` in `scope`, or raise OtherWriterError. Yield a function to call before each batch.
 
     A lease that `is_deferred` starts with the first such call, so that a sync without work commits nothing. From then on, a
     thread renews it until the block ends. The function shows that the sync does not hang, and raises if a renewal has failed.
+
+    The health that is `pending` at the end of the block is committed too. It shares the commit that ends a lease.
     """
-    lock = tables.sidecars.sync_lock(scope["endpoint"])
-    return _Lease(tables, scope).held(is_deferred) if lock is None else _locked(lock, scope["endpoint"])
+    lock, pending = tables.sidecars.sync_lock(scope["endpoint"]), pending or PendingHealth(tables)
+    return _Lease(tables, scope).held(is_deferred, pending) if lock is None else _locked(lock, scope["endpoint"], pending)
 
 
 def locked_if_local(tables: Tables, endpoint: str) -> AbstractContextManager[bool]:
@@ -72,11 +77,12 @@ def _running(account: str, detail: str = "") -> OtherWriterError:
 
 
 @contextmanager
-def _locked(lock: AbstractContextManager[bool], account: str) -> Iterator[Renew]:
+def _locked(lock: AbstractContextManager[bool], account: str, pending: PendingHealth) -> Iterator[Renew]:
     with lock as is_held:
         if not is_held:
             raise _running(account)
-        yield lambda: None
+        with pending.committing():
+            yield lambda: None
 
 
 class _Lease:
@@ -96,19 +102,20 @@ class _Lease:
         self._failure: Exception | None = None
 
     @contextmanager
-    def held(self, is_deferred: bool) -> Iterator[Renew]:
+    def held(self, is_deferred: bool, pending: PendingHealth) -> Iterator[Renew]:
         pool = inheriting_thread_pool(self._tables.spark, 1)
-        try:
-            if not self._require_no_other(datetime.now(UTC)):
-                table_creation.add_tables(self._tables, [IMAP_MAPPING])
-            if not is_deferred:
-                self._give_sign(pool)
-            yield lambda: self._give_sign(pool)
-        finally:
-            self._ended.set()
-            pool.shutdown()  # a renewal that is under way must not follow the tombstone
-            if self._written > MIN_TIME:
-                self._write(deleted=True)
+        with pending.committing():
+            try:
+                if not self._require_no_other(datetime.now(UTC)):
+                    table_creation.add_tables(self._tables, [IMAP_MAPPING])
+                if not is_deferred:
+                    self._give_sign(pool)
+                yield lambda: self._give_sign(pool)
+            finally:
+                self._ended.set()
+                pool.shutdown()  # a renewal that is under way must not follow the tombstone
+                if self._written > MIN_TIME:
+                    self._write(*pending.take(), deleted=True)
 
     def _give_sign(self, pool: ThreadPoolExecutor) -> None:
         with self._lock:
@@ -134,11 +141,12 @@ class _Lease:
                     if not isinstance(self._failure, OtherWriterError):  # a watching sync may retry after any other error
                         self._failure = error
 
-    def _write(self, *, deleted: bool) -> None:
+    def _write(self, *others: Mapping[str, object], deleted: bool) -> None:
         self._written = max(datetime.now(UTC), self._written + TICK)
         silent_s = int((self._written - self._last_sign).total_seconds())
         row = {**self._scope, **LeaseRecord(id=self._id, holder=self._holder, silent_s=silent_s).row()}
-        self._tables.writer.append(IMAP_MAPPING, rows_of(IMAP_MAPPING, [row | {"deleted": deleted, "at": self._written}]))
+        rows = [row | {"deleted": deleted, "at": self._written}, *others]
+        self._tables.writer.append(IMAP_MAPPING, rows_of(IMAP_MAPPING, rows))
 
     def _renew_if_due(self, since: datetime) -> None:
         if self._written > datetime.now(UTC) + LEASE:  # the clock was set back, and no row could replace the last one

@@ -59,16 +59,31 @@ def _append(tables: Tables, rows: Relation) -> None:
 
 
 class PendingHealth:
-    """Collects the health of many syncs, from any thread, for one commit. A pass that follows a kill derives it again."""
+    """Collects the health of syncs, from any thread, for one commit. A pass that follows a kill derives it again."""
 
     def __init__(self, tables: Tables) -> None:
         self._tables, self.rows = tables, dict[str, dict[str, object]]()
 
+    def take(self) -> list[dict[str, object]]:
+        """Return the last row of each sync, which the caller must append."""
+        rows, self.rows = self.rows, {}
+        return [*rows.values()]
+
     def commit(self) -> None:
         """Append the last row of each sync."""
-        rows, self.rows = self.rows, {}
-        if rows:
-            _append(self._tables, Relation.of(rows.values(), schema_of(IMAP_MAPPING)))
+        if rows := self.take():
+            _append(self._tables, Relation.of(rows, schema_of(IMAP_MAPPING)))
+
+    @contextmanager
+    def committing(self) -> Iterator[None]:
+        """Commit when the block ends. If the block has failed, a failure of the commit is only logged."""
+        try:
+            yield
+        except BaseException:
+            with _keeping_first_error():
+                self.commit()
+            raise
+        self.commit()
 
 
 class HealthRecorder:

@@ -22,7 +22,7 @@ from pfspark.storage.snapshot import Snapshot
 from pfspark.storage.tables import Tables
 from pfspark.sync import activity, requests
 from pfspark.sync.exclusion import Renew, exclusive
-from pfspark.sync.health import HealthRecorder, message_of, new_health, read_health, storable, sync_id
+from pfspark.sync.health import HealthRecorder, PendingHealth, message_of, new_health, read_health, storable, sync_id
 from pfspark.sync.holds import REMEDY, Holds
 from pfspark.sync.options import Counts, Options, Reports
 from pfspark.sync.requests import AdminRequest, Command
@@ -54,7 +54,9 @@ def supervise(
 ) -> Counts:
     """Make one pass over the target that has this `name`, or watch it."""
     scope = {"org": store.org, "store": store.name, "endpoint": target.lock_name}
-    with nullcontext(lambda: None) if options.dry_run else exclusive(store.tables, scope, is_deferred=defers_lease) as renew:
+    pending = PendingHealth(store.tables)
+    alone = partial(exclusive, store.tables, scope, is_deferred=defers_lease, pending=pending)
+    with nullcontext(lambda: None) if options.dry_run else alone() as renew:
         health = read_health(store, name) or new_health(store, name, target.lock_name)
         recorder = HealthRecorder(store.tables, health, options)
         if health.parent and not (options.reset or options.reseed):  # it takes the table over from `replicate`
@@ -65,7 +67,7 @@ def supervise(
             )
         if health.row_at and not (options.reset or options.reseed):  # these do not take the place of a watch that has died
             recorder.update(folder=store.root_path, run=None, process=None)
-        passes = RecordedPasses(store, recorder, run_pass, options, renew)
+        passes = RecordedPasses(store, HealthRecorder(store.tables, recorder.health, options, pending), run_pass, options, renew)
         passes.check_requests()
         counts = passes.run(reports, {}).counts
     reports.on_pass(counts)
