@@ -1,6 +1,6 @@
 """Count the S3 requests of two hosts that keep their lakes and a table of two rows in buckets.
 
-pytest --bench -s tests/bench/test_object_store.py [--bench-baseline CHECKOUT]
+pytest --bench -s tests/bench/test_object_store.py [-k "default | recommended"] [--bench-baseline CHECKOUT]
 
 It needs what the S3 set needs. A proxy counts the requests of one process that serves both hosts. The table has as many commits
 as a pass reads of its history. The counted change is the second, because the first also starts to follow the logs.
@@ -13,6 +13,8 @@ import time
 from contextlib import ExitStack, suppress
 from pathlib import Path
 from unittest.mock import patch
+
+import pytest
 
 from pfspark import Lake
 from pfspark.spark.session import open_session
@@ -59,6 +61,16 @@ def idle_poll(lake, requests):
     return requests[polls[-2] : polls[-1]]
 
 
+def idle_pass(lake, requests):
+    """Return the requests of the median of three passes. One may include the full check of a log, due every five minutes."""
+    passes = []
+    for _ in range(3):
+        requests.clear()
+        sync(lake, "eu")
+        passes.append([*requests])
+    return sorted(passes, key=len)[1]
+
+
 def measure(spark, requests, eu, us):
     for lake, host in zip((eu, us), HOSTS, strict=True):
         lake.apply(ORGANIZATION, host=host)
@@ -74,12 +86,12 @@ def measure(spark, requests, eu, us):
         requests.clear()
         assert carry(eu, us) == 1
     change = [*requests]
-    eu.run(flush=True), sync(eu, "eu"), requests.clear(), sync(eu, "eu")
-    idle_pass = [*requests]
+    eu.run(flush=True), sync(eu, "eu")
+    idle = idle_pass(eu, requests)
     requests.clear()
     with Lake.open(ORGANIZATION["hosts"]["eu"]["lake"], spark) as reopened:
         sync(reopened, "eu")
-    return {"change": change, "idle pass": idle_pass, "opening and idle pass": [*requests], "idle poll": idle_poll(eu, requests)}
+    return {"change": change, "idle pass": idle, "opening and idle pass": [*requests], "idle poll": idle_poll(eu, requests)}
 
 
 def main():
@@ -91,10 +103,10 @@ def main():
         print(json.dumps(measure(spark, requests, *lakes)))
 
 
-def count_requests(checkout: Path, server, jars, directory: Path):
+def count_requests(checkout: Path, settings, server, jars, directory: Path):
     """Run `main` with the package of a checkout, in new buckets."""
     buckets, port = [server.create_bucket(f"{host}-data") for host in HOSTS], free_port()
-    environment = s3.session_environment(s3.spark_settings(f"http://127.0.0.1:{port}"), jars, directory)
+    environment = s3.session_environment(s3.spark_settings(f"http://127.0.0.1:{port}") | settings, jars, directory)
     script = (
         "import sys; sys.path.insert(0, sys.argv[3]); import pfspark; sys.path.pop(0); "
         "from tests.bench.test_object_store import main; main()"
@@ -110,8 +122,9 @@ def count_requests(checkout: Path, server, jars, directory: Path):
     return {occasion: len(methods) for occasion, methods in result.items()}
 
 
-def test_requests(s3_server, s3_jars, tmp_path, pytestconfig):
-    counts = count_requests(ROOT, s3_server, s3_jars, tmp_path)
+@pytest.mark.parametrize(("settings", "per_change"), [({}, 1_050), (s3.FEWER_REQUESTS, 800)], ids=["default", "recommended"])
+def test_requests(settings, per_change, s3_server, s3_jars, tmp_path, pytestconfig):
+    counts = count_requests(ROOT, settings, s3_server, s3_jars, tmp_path)
     if baseline := pytestconfig.getoption("--bench-baseline"):
-        count_requests(baseline, s3_server, s3_jars, tmp_path)
-    assert 0 < counts["idle poll"] <= 15 and counts["idle pass"] <= 40 and counts["change"] <= 1_200
+        count_requests(baseline, settings, s3_server, s3_jars, tmp_path)
+    assert 0 < counts["idle poll"] <= 15 and counts["idle pass"] <= 40 and counts["change"] <= per_change

@@ -226,4 +226,7 @@ def test_hadoop_connector_reads_like_a_mount(spark, tmp_path):
     files = HadoopFiles(f"file:{tmp_path}", spark)
     assert sorted(files.names("content")) == sorted(os.listdir(tmp_path / "content"))
     assert (files.names("none"), files.status("none"), files.read("none", 0, 1)) == ([], None, b"")
+    first = f"content/{commit_name(0)}"
+    assert files.read_expected(first) == files.read_whole(first) == (files.status(first), (tmp_path / first).read_bytes())
+    assert files.read(first, 1, 1 << 20) == (tmp_path / first).read_bytes()[1:] and files.read_expected("none") == (None, b"")
     assert selection(tmp_path, files).fetch(pc.scalar(True), [*row(0)]).to_pylist() == [row(0, 200_000), row(1)]

@@ -92,10 +92,10 @@ def test_commit_whose_file_appears_late_is_not_missed(spark, path, url, monkeypa
     """A log store with a database copies the file of a commit when the log is next listed, if its writer has failed to."""
     tables = Tables.open(spark, url)
     before = tables.log.version("content")
-    hidden, read_whole = [f"content/{commit_name(before + 1)}"], HadoopFiles.read_whole
+    hidden, read = [f"content/{commit_name(before + 1)}"], HadoopFiles.read_expected
     monkeypatch.setattr("pfspark.storage.backends.url.log.may_publish_commits_late", lambda *_: True)
     monkeypatch.setattr(
-        HadoopFiles, "read_whole", lambda files, name: (hidden.clear(), b"") if name in hidden else read_whole(files, name)
+        HadoopFiles, "read_expected", lambda files, name: (hidden.clear(), b"") if name in hidden else read(files, name)
     )
     add_body(tables, "own")
     assert tables.log.version("content") == before + 1 and not hidden

@@ -23,6 +23,15 @@ from tests.support.slow_link import in_thread
 
 KEY, REGION = "test", "us-east-1"
 """Every client is given these, so that none looks for credentials or a region elsewhere."""
+FEWER_REQUESTS = {
+    "spark.hadoop.fs.s3a.create.performance": "true",
+    "spark.hadoop.spark.sql.streaming.checkpointFileManagerClass": (
+        "org.apache.spark.internal.io.cloud.AbortableStreamBasedCheckpointFileManager"
+    ),
+}
+"""The settings that the manual recommends for a session that writes only to S3."""
+CLOUD_VERSION = "4.2.1"
+"""The version of `spark-hadoop-cloud`, which has the class above."""
 REQUEST_LINE = re.compile(rb"(GET|HEAD|PUT|POST|DELETE) (/\S*) HTTP/1\.1\r\n")
 
 
@@ -57,13 +66,17 @@ def s3_server(tmp_path: Path) -> Iterator[S3Server]:
 
 @pytest.fixture
 def s3_jars(pytestconfig: pytest.Config) -> list[Path]:
-    """Hadoop's S3 connector and its dependencies (about 700 MB), downloaded once into pytest's cache."""
+    """Hadoop's S3 connector with its dependencies (about 700 MB), and Spark's cloud module, downloaded into pytest's cache."""
     cache = pytestconfig.cache.mkdir("hadoop-aws")
-    if not (cache / "jars").exists():
-        version = next(SPARK_HOME.glob("jars/hadoop-client-api-*.jar")).stem.rpartition("-")[2]
-        ivy = ["java", "-cp", next(SPARK_HOME.glob("jars/ivy-*.jar")), "org.apache.ivy.Main", "-warn", "-cache", cache / "ivy"]
-        wanted = ["-confs", "default", "-dependency", "org.apache.hadoop", "hadoop-aws", version]
-        subprocess.run([*ivy, *wanted, "-retrieve", cache / "jars" / "[artifact].[ext]"], check=True)
+    version = next(SPARK_HOME.glob("jars/hadoop-client-api-*.jar")).stem.rpartition("-")[2]
+    ivy = ["java", "-cp", next(SPARK_HOME.glob("jars/ivy-*.jar")), "org.apache.ivy.Main", "-warn", "-cache", cache / "ivy"]
+    for group, name, *wanted in (
+        ("org.apache.hadoop", "hadoop-aws", version),
+        ("org.apache.spark", "spark-hadoop-cloud_2.13", CLOUD_VERSION, "-notransitive"),
+    ):
+        if not (cache / "jars" / f"{name}.jar").exists():
+            target = ["-confs", "default", "-retrieve", cache / "jars" / "[artifact].[ext]"]
+            subprocess.run([*ivy, *target, "-dependency", group, name, *wanted], check=True)
     return sorted(cache.glob("jars/*.jar"))
 
 

@@ -57,6 +57,11 @@ class HadoopApi:
         """Return the file system of a URL, with the session's settings, including those that were set after its start."""
         return self.path(url).getFileSystem(self._session.sessionState().newHadoopConf())
 
+    def open_up_to(self, file_system: Any, path: Any, length: int) -> Any:
+        """Open the first `length` bytes of a file. Given a length, S3A does not request the object's status first."""
+        opening = file_system.openFile(path).opt("fs.option.openfile.length", str(length)).build()
+        return self._apache.hadoop.util.functional.FutureIO.awaitFuture(opening)  # `get` would wrap the connector's exception
+
     def names(self, statuses: Any) -> list[str]:
         """Return the names in the listing of a directory, without a call to the JVM for each. They must contain no comma."""
         listed = self._apache.commons.lang3.ArrayUtils.toString(self._apache.hadoop.fs.FileUtil.stat2Paths(statuses))

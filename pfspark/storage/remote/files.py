@@ -89,10 +89,14 @@ class LakeFiles(ABC):
         """Read a range of bytes. The result is shorter if the file is, and empty if the file does not exist."""
         return _joined(self._pieces(path, start, end))
 
-    def read_whole(self, path: str) -> tuple[Status | None, bytes]:
-        """Return the status and the content of a file. If it does not exist, that takes one request."""
+    def read_expected(self, path: str) -> tuple[Status | None, bytes]:
+        """Return the status and the content of a file, with the fewest requests if it exists."""
         status = self.status(path)
         return status, self.read(path, 0, status.size) if status else b""
+
+    def read_whole(self, path: str) -> tuple[Status | None, bytes]:
+        """Return the status and the content of a file. If it does not exist, that takes one request."""
+        return self.read_expected(path)
 
     @abstractmethod
     def _pieces(self, path: str, start: int, end: int) -> Iterator[bytes]: ...
@@ -180,7 +184,7 @@ class HadoopFiles(LakeFiles):
         return []
 
     def _pieces(self, path: str, start: int, end: int) -> Iterator[bytes]:
-        with self._accessing(path) as file, closing(self._file_system.open(file)) as stream:
+        with self._accessing(path) as file, closing(self._hadoop.open_up_to(self._file_system, file, end)) as stream:
             stream.seek(start)
             yield from _pieces_of(stream, end - start)
 

@@ -14,6 +14,7 @@ import re
 import time
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Any, NamedTuple, NoReturn
 from urllib.parse import unquote
 
@@ -99,12 +100,15 @@ class FollowedLog:
         base = base or self._checkpoint(number)
         return self._remember(self._replay(base, self._required(base.number, number)))
 
-    def latest(self) -> TableVersion:
-        """Return the last complete version. Raises `IncompleteViewError` if that is older than expected, or a commit is lost."""
+    def latest(self, likely_new: int = 0) -> TableVersion:
+        """Return the last complete version. Raises `IncompleteViewError` if that is older than expected, or a commit is lost.
+
+        `likely_new` is the number of commits that the caller has attempted since the last call. It only saves requests.
+        """
         known = self._verified(max((each for each in self._versions if self._expected - each <= MAX_REPLAYED), default=None))
         base = known or self._checkpoint(None)
         base = self._replay(base, self._required(base.number, self._expected))
-        version = self._replay(base, self._following(base.number))
+        version = self._replay(base, self._following(base.number, likely_new if known else 0))
         if known is None or (version is known and time.monotonic() >= self._next_gap_check):
             self._require_no_gap(version.number)
         return self._remember(version)
@@ -148,21 +152,22 @@ class FollowedLog:
     def _commit_path(self, number: int) -> str:
         return f"{self._table}/{commit_name(number)}"
 
-    def _commit(self, number: int) -> _Commit:
-        status, text = self._files.read_whole(self._commit_path(number))
+    def _commit(self, number: int, expected_up_to: int = UNKNOWN_VERSION) -> _Commit:
+        read = self._files.read_expected if number <= expected_up_to else self._files.read_whole
+        status, text = read(self._commit_path(number))
         return _Commit(number, status, parse_commit(text) or {})
 
     def _required(self, after: int, last: int) -> Iterator[_Commit]:
-        for commit in concurrently(self._commit, range(after + 1, last + 1)):
+        for commit in concurrently(partial(self._commit, expected_up_to=last), range(after + 1, last + 1)):
             if not commit.actions:
                 self._fail_at(commit.number)
             yield commit
 
-    def _following(self, last: int) -> Iterator[_Commit]:
+    def _following(self, last: int, likely_new: int = 0) -> Iterator[_Commit]:
         """Yield the commits after `last`. The request concurrency doubles while commits are found, to save round trips."""
-        window = 1
+        window, read = min(likely_new + 1, CONCURRENT_REQUESTS), partial(self._commit, expected_up_to=last + likely_new)
         while True:
-            for commit in concurrently(self._commit, range(last + 1, last + 1 + window)):
+            for commit in concurrently(read, range(last + 1, last + 1 + window)):
                 if commit.actions:
                     yield commit
                 elif commit.status and self._files.status(self._commit_path(commit.number + 1)):

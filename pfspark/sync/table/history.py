@@ -29,7 +29,7 @@ _CHANGED_ROWS = (
     ("num_deleted_rows",), ("num_added_rows",),
 )  # fmt: skip
 """The metrics of Spark and of delta-rs whose sum is the number of changed rows. The first group that a commit has applies."""
-_RECENT_COMMITS = 8
+RECENT_COMMITS = 8
 """How much of the history is read at first. Most passes need no more."""
 _ADJUSTMENT_MICROS = 1_000
 """Delta makes the times of a history increase: a commit that is no later than its predecessor gets that one's time, plus this."""
@@ -153,7 +153,7 @@ class History:
         return Match.UNKNOWN if was_adjusted or abs(found.micros - commit.micros) <= _IMPRECISE_MICROS else Match.OTHER
 
 
-def read_history(spark: SparkSession, table: str, count: int = _RECENT_COMMITS) -> History:
+def read_history(spark: SparkSession, table: str, count: int = RECENT_COMMITS) -> History:
     """Return the latest commits of the table with this SQL name."""
     rows = connect.describe(spark, f"DESCRIBE HISTORY {table} LIMIT {count}", lambda history: to_records(_summarized(history)))
     commits = [

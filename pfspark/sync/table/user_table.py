@@ -20,7 +20,7 @@ from pfspark.spark.runtime.quiet_logging import suppress_error_logs
 from pfspark.storage.delta.quoting import column
 from pfspark.storage.failures import is_missing
 from pfspark.sync.table import columns
-from pfspark.sync.table.history import Commit, History, Match, extended, read_history
+from pfspark.sync.table.history import RECENT_COMMITS, Commit, History, Match, extended, read_history
 from pfspark.sync.table.row_identity import RowIdentity
 
 CHANGE_FEED, COLUMN_MAPPING = "delta.enableChangeDataFeed", "delta.columnMapping.mode"
@@ -30,6 +30,8 @@ _VIEW = ("EXPECT_TABLE_NOT_VIEW", "DELTA_UNSUPPORTED_DESCRIBE_DETAIL_VIEW")
 _NOT_DELTA = ("DELTA_ONLY_OPERATION", "DELTA_TABLE_ONLY_OPERATION")
 _ADJUSTING_COMMITS = 100
 """How many earlier commits are searched for the one to whose time Delta has adjusted that of a commit."""
+_COMMITS_TO_MATCH = 3
+"""A commit, its predecessor and one that was made meanwhile. On an object store, each takes three requests."""
 BYTES_PER_ROW = 50
 """A guess by which a table's size selects the session for its queries."""
 
@@ -207,12 +209,12 @@ class UserTable:
 
     def is_unreplaced(self) -> bool:
         """Return whether the name still stands for this table. Otherwise a query of its version may have read another one."""
-        table = _unless_missing(self.name, self.with_latest_history)
+        table = _unless_missing(self.name, lambda: self.with_latest_history(_COMMITS_TO_MATCH))
         return table is not None and table.with_history_of(self.commit).history.match(self.commit) is not Match.OTHER
 
-    def with_latest_history(self) -> UserTable:
-        """Return the table as of its latest commit, but with the `detail` as it was."""
-        return replace(self, history=read_history(self.spark, self.name.sql), known_schema=None)
+    def with_latest_history(self, count: int = RECENT_COMMITS) -> UserTable:
+        """Return the table as of its latest commit, with `count` commits in its history, but with the `detail` as it was."""
+        return replace(self, history=read_history(self.spark, self.name.sql, count), known_schema=None)
 
     def key_columns(self, key: Sequence[str], names: Sequence[str]) -> dict[str, str]:
         """Return the SQL for the key columns by which files can be skipped, given the SQL `names` of all columns."""

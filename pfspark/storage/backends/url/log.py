@@ -111,7 +111,7 @@ class UrlLog(SparkLog):
         try:
             if name != LEDGER and (recent := self._recent(name)) and not self._log(name).has_commit(recent.number + 1):
                 return recent
-            version = self._follow(name, follows_write=attempts != (check.attempts if check else 0))
+            version = self._follow(name, new_attempts=attempts - (check.attempts if check else 0))
         except (LakeError, *SPARK_ERRORS) as error:
             logger.info("Querying table %s, because its log cannot be followed: %s", name, short_cause(error))
             self.forget_files()
@@ -127,10 +127,10 @@ class UrlLog(SparkLog):
         is_trusted = check and check.attempts == self.memory.commit_attempts[name] and time.monotonic() < check.expires
         return check.version if check and is_trusted else None
 
-    def _follow(self, name: str, *, follows_write: bool) -> TableVersion:
+    def _follow(self, name: str, *, new_attempts: int) -> TableVersion:
         log = self._log(name)
-        version = log.latest()
-        if not (follows_write and self._may_publish_late and version.status):
+        version = log.latest(likely_new=new_attempts)
+        if not (new_attempts and self._may_publish_late and version.status):
             return version
         committed = self._query_versions([name])[name]  # the log store then publishes a commit that it has left unfinished
         return version if committed <= version.number else log.at(committed)
