@@ -16,7 +16,7 @@ from pfspark.cli.output import formatting
 from pfspark.config.resources import conf_folder
 from pfspark.errors import RefusedError
 from pfspark.lake.reading import display
-from pfspark.query.reporting.metrics import GAUGES, PEER_GAUGES, SYNC_GAUGES, Metrics, samples
+from pfspark.query.reporting.metrics import GAUGES, PEER_GAUGES, SYNC_GAUGES, TABLE_GAUGES, Metrics, samples
 from tests.support.hosts import Sites, declaration, named
 from tests.support.output_validation import assert_declared
 
@@ -137,7 +137,7 @@ def test_metrics_describe_local_stores_and_peers(lagging):
     assert not [name for name in of_paris if "_lag_" in name]
     assert {sample.labels["store"] for sample in served if "store" in sample.labels} == {"PFS1"}
     alerts = {*re.findall(r"pfspark_(\w+)", (conf_folder() / "alerts.yml").read_text())}
-    assert {"peer_error", "peer_lag_seconds"} <= alerts <= {*GAUGES, *PEER_GAUGES, *SYNC_GAUGES}
+    assert {"peer_error", "peer_lag_seconds"} <= alerts <= {*GAUGES, *PEER_GAUGES, *SYNC_GAUGES, *TABLE_GAUGES}
 
 
 @pytest.mark.data_loss
