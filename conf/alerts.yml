@@ -46,6 +46,10 @@ groups:
         expr: pfspark_sync_problem_seconds{problem="differs"} > 900
         annotations:
           summary: "Table {{ $labels.target }} at {{ $labels.store }} has failed its last verification. Run `pfspark syncs list`."
+      - alert: PfsparkErasureOverdue
+        expr: pfspark_sync_problem_seconds{problem="overdue"} > 900
+        annotations:
+          summary: "Deleted rows of {{ $labels.target }} stay in the lake at {{ $labels.store }} longer than allowed. Run `pfspark tables`."
       - alert: PfsparkTableLag
         expr: pfspark_table_lag_seconds > 3600
         annotations:

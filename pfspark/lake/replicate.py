@@ -5,7 +5,8 @@ from __future__ import annotations
 import logging
 import os
 from collections.abc import Callable, Iterable, Mapping
-from typing import Any
+from datetime import timedelta
+from typing import Any, Literal
 
 from pyspark.sql import DataFrame
 
@@ -13,6 +14,7 @@ from pfspark.errors import UsageError
 from pfspark.lake.context import LakeContext
 from pfspark.model.command_lines import optional
 from pfspark.model.paths import escape_name
+from pfspark.model.units import parse_wait
 from pfspark.sync.control.options import Options, Reports, patterns
 
 logger = logging.getLogger(__name__)
@@ -47,6 +49,7 @@ class Replicate:
         progress: Callable[[int, int], object] | None = None,
         on_pass: Callable[[dict[str, Any]], object] | None = None,
         refill: bool = False,
+        erase_within: timedelta | str | Literal[False] | None = None,
     ) -> dict[str, Any]:
         """Keep the Delta tables of a schema equal to those of the other sites: receive, make a pass over each table, and send.
 
@@ -79,6 +82,8 @@ class Replicate:
             progress: Called with the completed and total number of tables.
             on_pass: Called with the result of each call.
             refill: Replace the rows and columns of the selected `tables` with the replicated ones. This sends nothing.
+            erase_within: The time after which deleted and overwritten values are in no file of any site's lake, or False to end
+                that. It is stored for all sites and later calls. See `pfspark docs erasure`.
 
         Returns:
             For each table's name in lower case, its `rows_sent`, `rows_written`, `deletions_sent`, `rows_removed` and `problem`,
@@ -88,8 +93,8 @@ class Replicate:
         Raises:
             UsageError: If a value is invalid, or the store is unknown or must be named.
             OtherWriterError: If the same schema is being replicated in this lake.
-            RefusedError: If the store is retired or belongs to another host, the organization cannot run, or another
-                schema uses the folder.
+            RefusedError: If the store is retired or belongs to another host, the organization cannot run, another
+                schema uses the folder, or the lake keeps too much history for `erase_within`.
             LakeError: If the schema cannot be listed, or the lake cannot be read or written. The next call resumes.
         """
         from pfspark.lake.editing.sync_site import open_site
@@ -105,6 +110,7 @@ class Replicate:
         )  # fmt: skip
         if options.is_repair and not patterns(tables):
             raise UsageError("--reset, --reseed and --refill replace rows. Name the tables with --table.")
+        limit = erase_within if erase_within is None or erase_within is False else parse_wait(erase_within)
         named = {name.lower(): key_names(key) for name, key in (keys or {}).items()}
         resolved = resolve_schema(self._context.tables, schema)
         site = open_site(self._context, org, store, f"/{escape_name(resolved.name)}" if folder is None else folder)
@@ -113,7 +119,7 @@ class Replicate:
             ("replicate", as_argument(resolved.shown, resolved.path, resolved.parts), *call), site.tables.where, options,
             of_schema=(*optional(table=patterns(tables), exclude=options.exclude), *key_options(named)),
         )  # fmt: skip
-        request = SchemaRequest(site, resolved, named, patterns(tables), options, policy_exempt, commands)
+        request = SchemaRequest(site, resolved, named, patterns(tables), options, policy_exempt, commands, limit)
         return replicate(
             request,
             Reports.of(lambda _name, problem: logger.warning("%s", problem), progress, None),

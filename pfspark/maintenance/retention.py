@@ -6,14 +6,11 @@ from pyspark.sql import Column, DataFrame, Window
 from pyspark.sql import functions as F
 
 from pfspark import cnset
-from pfspark.model.constants import LIVE, TRANSFER_REFUSALS, Action
+from pfspark.model.constants import DELETED_ITEM_RETENTION, LIVE, TRANSFER_REFUSALS, Action
 from pfspark.model.keys import CHANGE_KEY, EDIT_KEY, FOLDER_KEY, OBJECT_KEY, ORIGIN_KEY, REPLICA_KEY
 from pfspark.query.items import refused_posts
 from pfspark.rules import blocks, items, state
 from pfspark.spark.graph.dag import rule
-
-PROPERTY = "deleted_item_retention"
-"""The folder property that overrides the policy, in seconds."""
 
 POLICIES = "org string, now timestamp, retention_s bigint, history_s bigint"
 """The time and the default retention of each organization with a valid configuration, and the lake's retained history."""
@@ -27,7 +24,7 @@ def folder_retention(folder_properties: DataFrame, *, replicas: DataFrame, polic
 
     A replica that has not received the property uses the policy. A value that is not a number means forever.
     """
-    overrides = folder_properties.where(F.col("property") == PROPERTY).select(*REPLICA_KEY, "value")
+    overrides = folder_properties.where(F.col("property") == DELETED_ITEM_RETENTION).select(*REPLICA_KEY, "value")
     live = replicas.where(F.col("standing").isin(*LIVE)).join(overrides.select(*FOLDER_KEY), list(FOLDER_KEY), "left_semi")
     parsed = F.coalesce(F.when(F.col("value").rlike(r"\A[0-9]+\z"), F.expr("try_cast(value as bigint)")), F.lit(FOREVER))
     seconds = F.when(F.col("value").isNull(), F.col("retention_s")).otherwise(parsed)

@@ -51,6 +51,7 @@ def maintain(runner: Runner, now: datetime | None, progress: Progress) -> dict[s
         purge.record(runner.head())
         head = fence_writers(runner)
         removed = Counter({"content": purge.complete(head)})
+        _purge_hidden_bodies(tables, begin)
         removed += _remove_uncommitted(tables, head.snapshot, begin)
         if IMAP_MAPPING in (optional := table_creation.optional_tables(tables)):
             _shorten_mapping_history(tables)
@@ -84,6 +85,14 @@ def _without_rounds(tables: Tables, name: str) -> Iterator[None]:
     """Keep rounds from committing to one of their tables in a local lake, where Delta can lose one of two concurrent commits."""
     with tables.writing(Purpose.MAINTENANCE) if name in (*ROUND_TABLES, LEDGER) else nullcontext():
         yield
+
+
+def _purge_hidden_bodies(tables: Tables, begin: Progress) -> None:
+    """Remove deleted bodies from the files of `content` if it has deletion vectors, which a platform may enable by default."""
+    if tables.log.properties("content").get("delta.enableDeletionVectors", "").lower() == "true":
+        begin("purging deleted bodies")
+        if not tables.compactor.purge_deleted_rows("content"):
+            begin("skipped REORG of content: its catalog manages the table and must run it")
 
 
 def _remove_uncommitted(tables: Tables, snapshot: Snapshot, begin: Progress) -> Counter[str]:

@@ -29,7 +29,7 @@ BATCHES = "folder string, id string, writer string, item string, hash string, ve
 SUMMARIES = "org string, store string, folder string, id string, origin string, cn_min bigint, cn_max bigint"
 MIN_SUMMARIZED_BATCHES = 4
 """A pass that needs the batches behind a summary lists the folder again, which costs more than reading a few."""
-_ORDERING = "previous bigint, number bigint, versions bigint"
+_ORDERING = "previous bigint, number bigint, versions bigint, superseded_by map<string,bigint>"
 
 
 @rule(BATCHES)
@@ -77,6 +77,9 @@ def in_order(batches: DataFrame, *, cursors: DataFrame) -> DataFrame:
     It `is_complete` if the store has all its batches. It `is_ready` if complete change sets also lead to it from the writer's
     cursor, and it `is_linked` if they do from the start. Change sets overlap if one replaces others. A complete one gets a
     `summary` if it has many batches, and these have consecutive change numbers.
+
+    A rewritten change set lacks the versions that later ones have superseded. It is ready only together with these, because a
+    table would otherwise show a state that the writer's never had.
     """
     post = F.struct(*(value.alias(name) for name, value in _post_of("item").items()))
     by_body = batches.groupBy("folder", "manifest", "writer", "hash", "versions")  # a recovery can post a batch again
@@ -96,12 +99,20 @@ def in_order(batches: DataFrame, *, cursors: DataFrame) -> DataFrame:
         follows_gap = F.col("previous") > F.greatest(start, F.col("covered"), F.lit(START))
         return is_complete & ~F.max(follows_gap).over(ordered.rowsBetween(Window.unboundedPreceding, 0))
 
-    return sets.withColumn("covered", covered).select(
+    reached = sets.withColumn("covered", covered).withColumns(
+        {"is_linked": is_reached(F.lit(START)), "is_reached": is_reached(F.col("cursor"))}
+    )
+    is_applied = F.coalesce(F.col("number") <= F.col("cursor"), F.lit(False))
+    needed = F.when(is_complete & ~is_applied, F.try_element_at("superseded_by", F.col("writer")))
+    all_needed = F.max(needed).over(ordered.rowsBetween(Window.unboundedPreceding, 0))
+    can_end = F.col("is_reached") & (F.coalesce(all_needed, F.lit(START)) <= F.col("number"))
+    last_end = F.max("end").over(ordered.rowsBetween(Window.unboundedPreceding, Window.unboundedFollowing))
+    return reached.withColumn("end", F.when(can_end, F.col("number"))).select(
         "folder",
         "manifest",
         is_complete.alias("is_complete"),
-        is_reached(F.lit(START)).alias("is_linked"),
-        is_reached(F.col("cursor")).alias("is_ready"),
+        "is_linked",
+        (F.col("is_reached") & F.coalesce(F.col("number") <= last_end, F.lit(False))).alias("is_ready"),
         F.when(is_complete, F.col("summary")).alias("summary"),
     )
 

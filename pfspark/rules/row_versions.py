@@ -147,14 +147,25 @@ def conflicts(versions: DataFrame) -> DataFrame:
     return losers.where("not hash <=> winner.hash").select(*IDENTITY).distinct()
 
 
+def _is_survivor() -> Column:
+    """Return whether the version in the columns `origin` and `cn` is undominated, given what is known about its key."""
+    is_winner = F.expr("origin = winner.origin and cn = winner.cn")
+    return F.when(is_winner, True).otherwise(~_is_dominated(F.struct("origin", "cn"), heads(), F.col("superseded")))
+
+
 @rule("key string, origin string, cn bigint")
 def survivors(versions: DataFrame, *, records: DataFrame) -> DataFrame:
     """Return the versions that no version in the `records` dominates. Dropping the others changes no winner and no conflict."""
     known = records.select("key", "winner", "losers", "superseded")
-    joined = versions.select(*IDENTITY).distinct().join(known, "key", "left")
-    is_winner = F.expr("origin = winner.origin and cn = winner.cn")
-    is_dominated = _is_dominated(F.struct("origin", "cn"), heads(), F.col("superseded"))
-    return joined.where(F.when(is_winner, True).otherwise(~is_dominated)).select(*IDENTITY)
+    return versions.select(*IDENTITY).distinct().join(known, "key", "left").where(_is_survivor()).select(*IDENTITY)
+
+
+@rule(like="versions")
+def dominated(versions: DataFrame) -> DataFrame:
+    """Return the versions that another one dominates. They keep any further columns."""
+    contested = by_key(versions, are_keys_unique=False).where("more is not null")
+    known = _resolved(contested).where("winner is not null").select("key", "winner", "losers", "superseded")
+    return versions.join(known, "key").where(~_is_survivor()).select(*versions.columns)
 
 
 @rule(HEADS)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import AbstractContextManager
-from datetime import datetime
+from datetime import datetime, timedelta
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, TypeAlias
 
 import pyarrow as pa
@@ -75,7 +75,10 @@ class Store(AnyStore, Protocol):
         """Append item edits and their bodies."""
 
     def submit_rows(self, rows: DataFrame, *, expect_few: bool = False) -> None:
-        """Submit edits to the root folder as `Lake.submit` does. Set `expect_few` if a few rows come from a small input."""
+        """Submit edits to the root folder as `Lake.submit` does. Set `expect_few` if a few rows come from a small input.
+
+        A row may name a stored body by its `hash` and `size`.
+        """
 
     def store_blocks(self, body: BlockList, load: Callable[[Sequence[Block]], pa.Table]) -> None:
         """Store a large file for an edit that follows. Raise OSError with the cause if that is impossible for this file."""
@@ -116,6 +119,15 @@ class Site(AnyStore, Protocol):
 
     def add_folders(self, names: Collection[str], unreplicated: Collection[str]) -> None:
         """Create folders for tables, with a replica at every store, and give this store a replica of the `unreplicated` ones."""
+
+    def set_erase_within(self, limit: timedelta | None) -> bool:
+        """Store the limit of the erasure with the schema's folder, which is created if necessary. Return whether that is new."""
+
+    def set_retention(self, retention: timedelta | None, *, instead_of: timedelta | None = None) -> bool:
+        """Set how long the tables' folders keep deleted bodies, and return whether any has changed. None means the policy's time.
+
+        With `instead_of`, only the folders that have this time are changed.
+        """
 
     def delete_folders(self, folders: Collection[str]) -> None:
         """Delete the folders with these IDs."""

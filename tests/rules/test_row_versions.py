@@ -68,6 +68,11 @@ def test_winner_and_losers_depend_on_neither_order_nor_repetition(spark):
     for rule, first in (row_versions.survivors(everything, records=known), 0), (row_versions.conflicts(everything), 1):
         found = {(row["key"], f"{row['origin']}{row['cn']}") for row in evaluator.collect(rule).to_pylist()}
         assert found == {(key, each) for key, names in heads.items() for each in names[first:]}
+    found = {
+        (row["key"], f"{row['origin']}{row['cn']}") for row in evaluator.collect(row_versions.dominated(everything)).to_pylist()
+    }
+    names = {(key, f"{each['origin']}{each['cn']}") for key, versions in deliveries.items() for each in versions}
+    assert found == {(key, each) for key, each in names if each not in heads[key]}
 
 
 def decisions(spark, mode, rows, versions, records, **settings):
@@ -129,6 +134,27 @@ def test_change_set_waits_for_its_batches_and_for_earlier_ones(spark):
     assert {
         manifests[row["manifest"]]: " ".join(each for each in flags if row[f"is_{each}"]) for row in rows.to_pylist()
     } == expected
+
+
+def test_pruned_change_set_waits_for_the_versions_that_supersede_its_missing_ones(spark):
+    """Each entry is a writer, the numbers that a change set covers, the number that it needs, and whether it is ready."""
+    expected = {
+        ("all", -1, 1, 2): True, ("all", 1, 2, 3): True, ("all", 2, 3, None): True,
+        ("chain", -1, 1, None): True, ("chain", 1, 2, 3): False, ("chain", 2, 3, 5): False, ("chain", 3, 4, None): False,
+        ("applied", -1, 1, 9): True, ("applied", 1, 2, None): True,
+    }  # fmt: skip
+    manifests = {
+        json.dumps(
+            {"previous": each[1], "number": each[2], "versions": 1, "superseded_by": {each[0]: each[3], "other": 99}}
+        ): each
+        for each in expected
+    }
+    batches = [
+        {"folder": "f", "writer": each[0], "hash": "x", "versions": 1, "manifest": text} for text, each in manifests.items()
+    ]
+    cursors = Relation.of([{"folder": "f", "writer": "applied", "cursor": 1}], change_sets.CURSORS)
+    rows = Evaluator(spark).collect(change_sets.in_order(Relation.of(batches, change_sets.BATCHES).node, cursors=cursors.node))
+    assert {manifests[row["manifest"]]: row["is_ready"] for row in rows.to_pylist()} == expected
 
 
 def test_summary_needs_consecutive_batches_and_ends_with_an_edit_or_a_loss(spark):

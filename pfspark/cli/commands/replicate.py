@@ -49,6 +49,9 @@ def replicate(
     reset: Annotated[bool, typer.Option("--reset", help="With --table, merge both sides. Sends this site's other rows.")] = False,
     refill: Annotated[bool, typer.Option("--refill", help="With --table, replace this site's table.")] = False,
     reseed: Annotated[bool, typer.Option("--reseed", help="With --table, replace the tables of the other sites.")] = False,
+    erase_within: Annotated[
+        str | None, typer.Option(help="Erase deleted values from all lakes within this time, from now on.", metavar="30d|off")
+    ] = None,
     dry_run: Annotated[bool, typer.Option("--dry-run", help="Show the counts without changing anything.")] = False,
     watch: Annotated[bool, typer.Option("--watch", help="Keep replicating until interrupted.")] = False,
     no_rounds: Annotated[bool, typer.Option("--no-rounds", help="Leave the exchange with other sites to `pfspark run`.")] = False,
@@ -77,6 +80,7 @@ def replicate(
                 schema, keys=keys, exclude=exclude or (), tables=table or (), store=store, folder=folder, direction=direction,
                 delete=not no_delete, max_delete=max_delete, verify=verify, reset=reset, reseed=reseed, refill=refill,
                 dry_run=dry_run, watch=watch, rounds=not no_rounds, wait=not no_wait, policy_exempt=policy_exempt, org=org,
+                erase_within=False if erase_within == "off" else erase_within,
                 progress=progress.update, on_pass=show if watch and not is_logged else None,
             )  # fmt: skip
 

@@ -178,6 +178,7 @@ class FolderProperties(Properties):
     """All properties that can be set on a folder."""
 
     deleted_item_retention: Wait | None = None
+    erase_within: Age = None
     description: Text | None = None  # R17
     note: Text | None = None  # R18
     permissions: Text | None = None  # R16

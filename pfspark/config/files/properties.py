@@ -50,7 +50,7 @@ def format_property(name: str, stored: str) -> str | int:
                 return format_schedule(parse_slots(stored))
             case "size_limit":
                 return show_size(int(stored))
-            case "age_limit" | "deleted_item_retention" | "interval" | "delay":
+            case "age_limit" | "deleted_item_retention" | "erase_within" | "interval" | "delay":
                 return "none" if stored == "none" else show_duration(timedelta(seconds=int(stored)))
             case "conflict":
                 return int(stored)

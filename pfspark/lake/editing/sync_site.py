@@ -4,16 +4,30 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Collection, Sequence
+from datetime import timedelta
 from functools import cache, partial
 
 from pfspark import cntext
+from pfspark.config.files.properties import encode_properties
 from pfspark.errors import UsageError
 from pfspark.lake.context import LakeContext
 from pfspark.lake.editing.edits import start_batch, submit_batch
+from pfspark.lake.editing.folder_batch import FolderBatch
 from pfspark.lake.editing.sync_store import LakeAccess, LakeStore
 from pfspark.lake.importing.mail_history import stable_names
 from pfspark.lake.submission.bulk import writable_org
-from pfspark.model.constants import HIERARCHY, MAX_TIME, NAME, PARENT, REPLICA_PREFIX, ROOT, Action, Listing
+from pfspark.model.constants import (
+    DELETED_ITEM_RETENTION,
+    ERASE_WITHIN,
+    HIERARCHY,
+    MAX_TIME,
+    NAME,
+    PARENT,
+    REPLICA_PREFIX,
+    ROOT,
+    Action,
+    Listing,
+)
 from pfspark.model.paths import escape_name, unescape_name
 from pfspark.query.folders import folder_refs
 from pfspark.query.folders.related_folders import RelatedFolders
@@ -101,18 +115,56 @@ class _LakeSite(LakeAccess):
         return lag is not None
 
     def add_folders(self, names: Collection[str], unreplicated: Collection[str]) -> None:
-        batch, parent = start_batch(self._context, self.org, self.name), ROOT
-        listed = {f"{REPLICA_PREFIX}{each}": str(Listing.LISTED) for each in folder_refs.stores_of(self.current(), self.org)}
-        for name in self.root_path.split("/")[1:] if names else ():
-            existing = self._oldest_first(self.current(), ids) if (ids := batch.view.live_named(parent, name)) else None
-            parent = (
-                existing[0] if existing else "@" + batch.add(Action.CREATE_FOLDER, None, {NAME: name, PARENT: parent, **listed})
-            )
+        batch, listed = start_batch(self._context, self.org, self.name), self._listed_everywhere()
+        parent = self._root_in(batch) if names else ROOT
         for name in names:
             batch.add(Action.CREATE_FOLDER, None, {NAME: escape_name(name), PARENT: parent, **listed})
         for folder in unreplicated:
             batch.add(Action.SET_FOLDER, folder, {f"{REPLICA_PREFIX}{self.name}": str(Listing.LISTED)})
         submit_batch(self._context, batch, None)
+
+    def _listed_everywhere(self) -> dict[str, str]:
+        """Return the properties that give a new folder a replica at every store."""
+        return {f"{REPLICA_PREFIX}{each}": str(Listing.LISTED) for each in folder_refs.stores_of(self.current(), self.org)}
+
+    def _root_in(self, batch: FolderBatch) -> str:
+        """Return the oldest folder that has the schema's path. If there is none, add its creation to a batch."""
+        parent = ROOT
+        for name in self.root_path.split("/")[1:]:
+            if existing := batch.view.live_named(parent, name):
+                parent = self._oldest_first(self.current(), existing)[0]
+            else:
+                parent = "@" + batch.add(Action.CREATE_FOLDER, None, {NAME: name, PARENT: parent, **self._listed_everywhere()})
+        return parent
+
+    def set_erase_within(self, limit: timedelta | None) -> bool:
+        batch, wanted = start_batch(self._context, self.org, self.name), encode_properties({ERASE_WITHIN: limit})
+        roots = batch.view.paths().get(self.root_path) or ([self._root_in(batch)] if limit else [])
+        for root in roots:
+            if batch.view.folders[root].properties.get(ERASE_WITHIN, "none") != wanted[ERASE_WITHIN]:
+                batch.add(Action.SET_FOLDER, root, wanted)
+        return self._submit_any(batch)
+
+    def set_retention(self, retention: timedelta | None, *, instead_of: timedelta | None = None) -> bool:
+        default = self.runner.last_head().policies[self.org].policy.deleted_item_retention
+        wanted, former = (encode_properties({DELETED_ITEM_RETENTION: each}) for each in (retention or default, instead_of))
+        with self._context.pinned():
+            view, by_name = self._subfolders(self.current())
+        properties = {each: view.folders[each].properties.items() for ids in by_name.values() for each in ids}
+        changed = [
+            each
+            for each, present in properties.items()
+            if not wanted.items() <= present and (instead_of is None or former.items() <= present)
+        ]
+        batch = start_batch(self._context, self.org, self.name, changed)
+        for folder in changed:
+            batch.add(Action.SET_FOLDER, folder, wanted)
+        return self._submit_any(batch)
+
+    def _submit_any(self, batch: FolderBatch) -> bool:
+        if batch.rows:
+            submit_batch(self._context, batch, None)
+        return bool(batch.rows)
 
     def delete_folders(self, folders: Collection[str]) -> None:
         batch = start_batch(self._context, self.org, self.name, [*folders])

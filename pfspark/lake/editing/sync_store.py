@@ -152,7 +152,7 @@ class LakeStore(LakeAccess):
         self.tables.compactor.compact_before_append("edits")
         # The pass has just checked the lake, unless it has read many rows.
         with self._context.pinned(self.runner.last_head()) if expect_few else nullcontext():
-            submit(self._context, rows, self.name, self.root, org=self.org, expect_few=expect_few)
+            submit(self._context, rows, self.name, self.root, org=self.org, names_stored_bodies=True, expect_few=expect_few)
 
     def store_blocks(self, body: BlockList, load: Callable[[Sequence[Block]], pa.Table]) -> None:
         store_blocks(self._context, body, load, commit_bytes=COMMIT_BYTES)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from datetime import UTC, datetime, timedelta
 from enum import StrEnum
-from operator import itemgetter
+from operator import attrgetter, itemgetter
 from typing import Any, NamedTuple
 
 import pyarrow as pa
@@ -20,6 +20,7 @@ from pfspark.model.output_schemas import JsonRecord
 from pfspark.model.schemas import IMAP_MAPPING, SYNC_VERIFICATIONS
 from pfspark.model.units import counted, show_span
 from pfspark.query.json_records import format_time
+from pfspark.query.syncs.sweeps import Sweeps
 from pfspark.spark.data.conversion import to_arrow
 from pfspark.storage import locations
 from pfspark.storage.failures import SPARK_ERRORS, read_error
@@ -40,6 +41,7 @@ class Problem(StrEnum):
     HELD = "held"
     SKIPPED = "skipped"
     DIFFERS = "differs"
+    OVERDUE = "overdue"
 
 
 class Hold(BaseModel, frozen=True):
@@ -165,6 +167,7 @@ class Health(BaseModel, frozen=True):
         table: The facts of a table.
         parent: The ID of the sync of the schema that makes a table's passes. The lock and the run are then the schema's.
         call: The last sign of life of a schema's sync.
+        sweeps: What a schema's sync has done to remove superseded rows from the lake.
         moved_from: The IDs that a schema's sync had before the schema was moved, while tables still have records there.
         is_uncreated: Whether a schema's sync has tried to create its tables, but has never found the schema.
         row_at: The `at` of its row, which increases even if the system clock is set back.
@@ -187,6 +190,7 @@ class Health(BaseModel, frozen=True):
     table: TableFacts | None = None
     parent: str | None = None
     call: Call | None = None
+    sweeps: Sweeps | None = None
     moved_from: list[str] = []
     is_uncreated: bool = False
     row_at: datetime | None = None
@@ -287,7 +291,7 @@ def problems(snapshot: Snapshot, org: str) -> list[JsonRecord]:
         syncs = records(snapshot, org)
     except LakeError as error:
         unknown = dict.fromkeys(("sync", "store", "target"), "")
-        return [unknown | _problem(Problem.BLOCKED, 1, None, f"The state of the syncs is unknown. {error}")]
+        return [unknown | problem_record(Problem.BLOCKED, 1, None, f"The state of the syncs is unknown. {error}")]
     return [{key: each[key] for key in ("sync", "store", "target")} | one for each in syncs for one in each["problems"]]
 
 
@@ -296,21 +300,23 @@ def _problems(snapshot: Snapshot, health: Health, verified: Verified | None) -> 
     lake = "--lake", snapshot.tables.where
     if health.parent is None and (since := stopped_since(snapshot, health)):
         remedy = f"Start it again. If it was retired, {run('syncs', 'forget', health.id, *lake)}."
-        yield _problem(Problem.STOPPED, 1, since, f"Process {health.process} has ended or does not respond. {remedy}")
+        yield problem_record(Problem.STOPPED, 1, since, f"Process {health.process} has ended or does not respond. {remedy}")
     passes = health.passes.values()
     if failures := [(each.blocked_since, each.error) for each in passes if each.error]:
-        yield _problem(Problem.BLOCKED, 1, *min(failures))
+        yield problem_record(Problem.BLOCKED, 1, *min(failures))
     if health.holds:
         since = min(each.since for each in health.holds.values())
         subject = next((each.subject for each in health.holds.values() if each.subject), counted(health.held, "deletion"))
-        yield _problem(Problem.HELD, health.held, since, f"{subject}. To decide, {run('syncs', 'held', *lake)}.")
+        yield problem_record(Problem.HELD, health.held, since, f"{subject}. To decide, {run('syncs', 'held', *lake)}.")
     if skipped := max((each.skipped for each in passes), default=0):  # both directions can skip the same entries
         since, reason = min((min(each.skipped_since.values()), each.skip_reason) for each in passes if each.skipped)
         amount = "1 entry," if skipped == 1 else f"{skipped:,} entries, such as"
         details = reason.removeprefix(f"{health.folder}: ") if health.table or health.call else f"{amount} in {reason}"
-        yield _problem(Problem.SKIPPED, skipped, since, f"{details.removesuffix('.')}.")
+        yield problem_record(Problem.SKIPPED, skipped, since, f"{details.removesuffix('.')}.")
     if verified and verified.problem and not _has_lapsed(verified, health):
-        yield _problem(Problem.DIFFERS, max(verified.differing, 1), verified.since, f"{verified.problem.rstrip('.')}.")
+        yield problem_record(Problem.DIFFERS, max(verified.differing, 1), verified.since, f"{verified.problem.rstrip('.')}.")
+    if overdue := sorted(health.sweeps.overdue.values() if health.sweeps else (), key=attrgetter("since")):
+        yield problem_record(Problem.OVERDUE, len(overdue), overdue[0].since, overdue[0].problem)
 
 
 def _has_lapsed(verified: Verified, health: Health) -> bool:
@@ -318,7 +324,8 @@ def _has_lapsed(verified: Verified, health: Health) -> bool:
     return verified.since is None and health.row_at is not None and health.row_at > verified.at
 
 
-def _problem(problem: Problem, count: int, since: datetime | None, details: str) -> JsonRecord:
+def problem_record(problem: Problem, count: int, since: datetime | None, details: str) -> JsonRecord:
+    """Return one of the `problems` of a status record."""
     age = max(datetime.now(UTC) - since, timedelta(0)) if since else None
     return {
         "problem": str(problem), "count": count, "since": since and format_time(since),

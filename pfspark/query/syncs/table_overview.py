@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Iterator, Sequence
 
 from pfspark.errors import UsageError
@@ -25,18 +25,21 @@ def records(snapshot: Snapshot, state: ReplicationState, org: str) -> list[JsonR
     """Return a `table_status` record for each replicated table of an organization, sorted by name."""
     syncs = sync_health.read(snapshot, org=org)
     statuses = {each["sync"]: each for each in table_status.records(snapshot, state, org)}
-    unpassed = {(each.id, name): problem for each in syncs for name, problem in _without_a_pass(each, statuses.get(each.id, {}))}
+    unpassed = defaultdict[tuple[str, str], list[JsonRecord]](list)
+    for schema in syncs:
+        for name, problem in (*_without_a_pass(schema, statuses.get(schema.id, {})), *_overdue_erasures(schema)):
+            unpassed[schema.id, name].append(problem)
     tables = [each for each in syncs if each.table and not each.table.is_dropped and each.id in statuses]
     names, found = Counter(map(name_of, tables)), []
     for health in tables:
         assert health.table is not None
-        status, own = statuses[health.id], unpassed.pop((health.parent or "", _last_part(plain_name(health.target))), None)
+        status, own = statuses[health.id], unpassed.pop((health.parent or "", _last_part(plain_name(health.target))), [])
         of_schema = [each for each in statuses.get(health.parent, {}).get("problems", ()) if each["problem"] in _STOPPING]
         name = name_of(health) if names[name_of(health)] == 1 else plain_name(health.target)
         facts = {each: status.get(each) for each in _FACTS} | {"key": health.table.key}
-        found.append(_record(health, name, [*filter(None, [own]), *status["problems"], *of_schema]) | facts)
+        found.append(_record(health, name, [*own, *status["problems"], *of_schema]) | facts)
     by_id = {each.id: each for each in syncs}
-    found += [_record(by_id[schema], _name_in(by_id[schema], name), [each]) for (schema, name), each in unpassed.items()]
+    found += [_record(by_id[schema], _name_in(by_id[schema], name), each) for (schema, name), each in unpassed.items()]
     return sorted(found, key=lambda each: (each["table"], each["store"]))
 
 
@@ -84,6 +87,13 @@ def _without_a_pass(schema: Health, status: JsonRecord) -> Iterator[tuple[str, J
     for name, text in schema.call.problems.items() if schema.call else ():
         explanation = text.removeprefix(f"Table {_name_in(schema, name)}: ")
         yield name, skipped | {"count": 1, "says": f"{Problem.SKIPPED}: {explanation}"}
+
+
+def _overdue_erasures(schema: Health) -> Iterator[tuple[str, JsonRecord]]:
+    """Yield the name and the problem of each table whose erasure is overdue. The schema may exclude it."""
+    for name, each in schema.sweeps.overdue.items() if schema.sweeps else ():
+        explanation = each.problem.removeprefix(f"Table {_name_in(schema, name)}: ")
+        yield name, sync_health.problem_record(Problem.OVERDUE, 1, each.since, explanation)
 
 
 def _name_in(schema: Health, table: str) -> str:

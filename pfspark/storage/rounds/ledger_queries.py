@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Collection, Iterator, Sequence
 from contextlib import contextmanager
+from datetime import datetime
 from typing import Any
 
 import pyarrow as pa
@@ -108,6 +109,12 @@ def kinds_between(tables: Backend, after: int, last: int) -> set[str]:
         return set()
     rows = _select(tables, lambda column: (column("round") > after) & (column("round") <= last), ["kind"], distinct=True)
     return {*rows["kind"].unique().to_pylist()}
+
+
+def maintenance_times(tables: Backend, after: int) -> list[datetime]:
+    """Return the system times at which the rounds of maintenance that follow round `after` have ended, in ascending order."""
+    rows = _select(tables, lambda column: (column("round") > after) & (column("kind") == str(RoundKind.MAINTAINED)), ["ended"])
+    return sorted(rows["ended"].to_pylist())
 
 
 def _select(tables: Backend, condition: Condition, columns: Sequence[str], *, distinct: bool = False) -> pa.Table:

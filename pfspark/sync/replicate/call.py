@@ -16,14 +16,16 @@ from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field, replace
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from fnmatch import fnmatchcase
 from functools import partial
+from typing import Literal
 
 from pfspark.errors import PfsparkError
 from pfspark.model.constants import MIN_TIME
 from pfspark.model.units import did_you_mean
 from pfspark.query.syncs import sync_health
+from pfspark.query.syncs.sweeps import Sweeps
 from pfspark.query.syncs.sync_health import SIGN_OF_LIFE, Call, Health
 from pfspark.spark.jobs.threads import inheriting_thread_pool
 from pfspark.storage.snapshot import Snapshot
@@ -32,11 +34,12 @@ from pfspark.sync.control.clock import ClockWarnings
 from pfspark.sync.control.exclusion import Renew
 from pfspark.sync.control.health import HealthRecorder, PendingHealth, forget, storable
 from pfspark.sync.control.options import Options, Reports
-from pfspark.sync.replicate import claims, discovery
+from pfspark.sync.replicate import claims, discovery, erasure
 from pfspark.sync.replicate.discovery import Schema
-from pfspark.sync.replicate.member import THREADS, Member, Outcome, Shared, make_pass, observe_all, verify_table
+from pfspark.sync.replicate.member import GROUP, THREADS, Member, Outcome, Shared, make_pass, observe_all, verify_table
 from pfspark.sync.replicate.missing_schema import may_have_existed
 from pfspark.sync.replicate.results import TableResult, table_result
+from pfspark.sync.replicate.sweep import Sweeper
 from pfspark.sync.store import Site, TableFolder
 from pfspark.sync.table.checks.next_pass import NotVerifiableError
 from pfspark.sync.table.checks.verification import Verification
@@ -48,9 +51,6 @@ from pfspark.sync.table.state import moves
 from pfspark.sync.table.table_sync import reporting_failures
 
 logger = logging.getLogger(__name__)
-
-GROUP = 200
-"""The number of tables that share one read of the lake. It bounds the driver's memory."""
 
 
 @dataclass(frozen=True)
@@ -64,6 +64,14 @@ class SchemaRequest:
     options: Options
     is_policy_exempt: bool
     commands: Commands
+    erase_within: timedelta | Literal[False] | None = None
+
+    def store_erasure_limit(self) -> bool:
+        """Store `erase_within` for all sites, if the call has it. Return whether that has submitted an edit."""
+        if self.erase_within is None:
+            return False
+        limit = None if self.erase_within is False else self.erase_within
+        return erasure.store_limit(self.site, limit, self.commands, dry_run=self.options.dry_run)
 
     def commands_for(self, name: str) -> Commands:
         """Return the builder of the commands that messages suggest, narrowed to one table. `name` is in lower case."""
@@ -125,6 +133,13 @@ class CallResult:
         if outcome.verified:
             self.verified[member.sync_id] = outcome.verified
 
+    def add_sweeps(self, sweeps: Sweeps, *, has_edits: bool) -> None:
+        """Add each overdue erasure to the problem of its table, which the call may not cover."""
+        self.has_edits |= has_edits
+        for name, overdue in sweeps.overdue.items():
+            of_table = self.by_table.setdefault(name, table_result())
+            of_table["problem"] = " ".join(filter(None, (of_table["problem"], overdue.problem)))
+
 
 def make_call(request: SchemaRequest, recorder: HealthRecorder, renew: Renew, reports: Reports) -> CallResult:
     """Synchronize each selected table of the schema once, or verify it if the options say so.
@@ -133,6 +148,7 @@ def make_call(request: SchemaRequest, recorder: HealthRecorder, renew: Renew, re
     health, `renew` extends the lock on the schema, and `reports` receives the progress.
     """
     site, options, result, began = request.site, request.options, CallResult(), datetime.now(UTC)
+    result.has_edits = request.store_erasure_limit()
     # If a pass raises or the caller is interrupted, `map` starts no further one.
     with inheriting_thread_pool(site.tables.spark, THREADS) as pool, site.new_pass():
         folders, snapshot = site.table_folders(), site.runner.last_snapshot()
@@ -165,7 +181,9 @@ def make_call(request: SchemaRequest, recorder: HealthRecorder, renew: Renew, re
         record_verifications(site, {**result.verified, **_verification_of_schema(request, recorder.health, result)}, began)
     elif not (options.verify or options.is_repair):
         call = Call(at=datetime.now(UTC), round=snapshot.row.round if options.pushes else 0, left_out=sorted(left_out))
-        _give_sign_of_life(request, recorder, call, result)
+        sweeps, has_swept = Sweeper(site, request.schema, request.commands, renew).run(folders, recorder.health.sweeps)
+        _give_sign_of_life(request, recorder, call, result, sweeps)
+        result.add_sweeps(sweeps, has_edits=has_swept)
     result.by_table = dict(sorted(result.by_table.items()))
     return result
 
@@ -243,7 +261,7 @@ def _read_shared(request: SchemaRequest, snapshot: Snapshot, parent: Health, ren
     return Shared(site, parent, known, last_requests, PendingHealth(site.tables), ClockWarnings(), renew)
 
 
-def _give_sign_of_life(request: SchemaRequest, recorder: HealthRecorder, call: Call, result: CallResult) -> None:
+def _give_sign_of_life(request: SchemaRequest, recorder: HealthRecorder, call: Call, result: CallResult, sweeps: Sweeps) -> None:
     """Record in the schema's health that the call has run, with the names that it has skipped and its problems.
 
     So that idle calls do not commit each time, the last record stays unless it is an hour old, a skipped name or an unmatched
@@ -260,7 +278,8 @@ def _give_sign_of_life(request: SchemaRequest, recorder: HealthRecorder, call: C
     is_recent = abs(call.at - last.at) < SIGN_OF_LIFE and ignored <= {*last.ignored} and unmatched <= {*last.unmatched}
     changes = {"name": request.schema.shown, "ignored": sorted(ignored), "unmatched": sorted(unmatched), "problems": problems}
     call = call.model_copy(update=changes)
-    recorder.record_pass(len(problems), problems, call=last if is_recent and problems == last.problems else call)
+    is_same = is_recent and problems == last.problems and sweeps == recorder.health.sweeps
+    recorder.record_pass(len(problems), problems, call=last if is_same else call, sweeps=sweeps)
 
 
 def _selected(request: SchemaRequest, folders: Mapping[str, TableFolder]) -> dict[str, TableFolder]:

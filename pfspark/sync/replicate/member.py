@@ -54,6 +54,8 @@ from pfspark.sync.tree.summaries import Deferred
 
 logger = logging.getLogger(__name__)
 
+GROUP = 200
+"""The number of tables that share one read of the lake. It bounds the driver's memory."""
 THREADS = 4
 """The number of tables whose statements run at once."""
 HISTORIES_PER_QUERY = 25

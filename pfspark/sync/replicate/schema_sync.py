@@ -49,6 +49,8 @@ def replicate(request: SchemaRequest, reports: Reports, on_pass: OnPass, *, runs
             if health.process and not (is_read_only or options.is_repair):
                 recorder.update(run=None, process=None)
             results = _call_once(request, recorder, renew, reports, runs_rounds=runs_rounds and not is_read_only)
+    else:
+        request.store_erasure_limit()
     on_pass(results)
     return results
 

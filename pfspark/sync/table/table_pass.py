@@ -29,7 +29,7 @@ from enum import Enum, auto
 
 from pfspark.model.command_lines import run_sql
 from pfspark.sync.control.options import Options
-from pfspark.sync.table.change_sets import compaction
+from pfspark.sync.table.change_sets import compaction, rewriting
 from pfspark.sync.table.checks import policies
 from pfspark.sync.table.delta import schema_changes
 from pfspark.sync.table.delta.creation import create_empty
@@ -339,7 +339,7 @@ def _carry_out(
     if confirmed.pending_layout:
         confirmed = finish_layout(observed, confirmed)
     if plan.obsolete_sets:
-        compaction.delete_sets(observed.request.store, observed.listing, plan.obsolete_sets)
+        rewriting.delete_sets(observed.request.store, observed.listing, plan.obsolete_sets)
         log.has_edits = True
     log.has_edits |= compaction.compact(observed.request, observed.records, confirmed, due)
     observed.records.remove_obsolete(confirmed)

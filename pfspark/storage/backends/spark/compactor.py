@@ -47,9 +47,14 @@ class SparkCompactor:
     def _vacuum(self, name: str) -> bool:
         return self._run_unless_managed("VACUUM", name)
 
-    def _run_unless_managed(self, statement: str, name: str) -> bool:
+    def purge_deleted_rows(self, name: str) -> bool:
+        """Rewrite the files in which deletion vectors only hide rows. Return False if only the table's catalog may do that."""
+        with self._commits.lock(name), self._commits.durable(name):
+            return self._run_unless_managed("REORG TABLE", name, " APPLY (PURGE)")
+
+    def _run_unless_managed(self, statement: str, name: str, clause: str = "") -> bool:
         try:
-            self._writer.modify(name, self._location.spark, f"{statement} {self._location.name(name)}")
+            self._writer.modify(name, self._location.spark, f"{statement} {self._location.name(name)}{clause}")
         except LakeError as error:
             if not is_blocked_by_catalog(error.__cause__):
                 raise

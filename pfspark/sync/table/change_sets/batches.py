@@ -9,9 +9,10 @@ writer sends together, and its *manifest* describes it. It is stored as *batches
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import combinations
+from typing import Any
 
 from pydantic import BaseModel, ValidationError
 from pyspark.sql import Column, DataFrame
@@ -43,7 +44,9 @@ ROWS_PER_TASK = 100_000
 """A change set with fewer versions is encoded in one task, so that a scan of many files does not make many tiny batches."""
 MAX_NAMED_BODIES = 200
 """The most bodies that a scan names one by one. Parquet skips no row group for an IN of more than ten random values."""
+LOCATED_VERSIONS = f"{row_versions.VERSIONS}, batch string"
 _BODIES = "hash string, body binary"
+_MISSING = f"Some of its replicated rows are missing from the lake. {AUDIT}"
 
 
 class Digest(BaseModel, frozen=True):
@@ -89,16 +92,19 @@ class BatchReader:
         """
         return self.manifests[0] if len(self.manifests) == 1 and self.manifests[0].shared else None
 
-    def versions(self) -> Relation:
+    def versions(self, *, with_batch: bool = False) -> Relation:
         """Return the versions without their values, lazily. They may repeat. Of the values, only the key columns are decoded.
 
-        Each has its `key`, `origin` (the writer), `cn` (its number), `made_at`, `rank`, `hash` and `predecessors`.
+        Each has its `key`, `origin` (the writer), `cn` (its number), `made_at`, `rank`, `hash` and `predecessors`. With
+        `with_batch`, it also has the hash of its body as `batch`.
         """
-        schema = struct(row_versions.VERSIONS)
+        schema = struct(LOCATED_VERSIONS if with_batch else row_versions.VERSIONS)
         if not self.count:
             return Relation.empty(schema)
         return Relation(
-            lambda _spark: self._decode(has_values=False).select(*schema.names), schema=schema, estimated_rows=self.count
+            lambda _spark: self._decode(has_values=False, with_batch=with_batch).select(*schema.names),
+            schema=schema,
+            estimated_rows=self.count,
         )
 
     def with_values(self) -> DataFrame:
@@ -117,26 +123,25 @@ class BatchReader:
         )
         return versions.dropDuplicates([*row_versions.IDENTITY]) if any(overlaps) else versions
 
-    def _decode(self, *, has_values: bool) -> DataFrame:
+    def _decode(self, *, has_values: bool, with_batch: bool = False) -> DataFrame:
         """Decode all batches into versions, with one scan for each schema. Without `has_values`, the row values are left out."""
         by_schema = defaultdict[str, list[Manifest]](list)
         for each in self.manifests:
             by_schema[each.table_schema.json()].append(each)
-        return union_all(*(self._decode_alike(each, has_values) for each in by_schema.values()))
+        return union_all(*(self._decode_alike(each, has_values, ["batch"] if with_batch else []) for each in by_schema.values()))
 
-    def _decode_alike(self, manifests: Sequence[Manifest], has_values: bool) -> DataFrame:
+    def _decode_alike(self, manifests: Sequence[Manifest], has_values: bool, extra: Sequence[str]) -> DataFrame:
         """Decode the batches of change sets that have the same schema. With `has_values`, convert the values to `schema`."""
         lookup, stored = self.listing.lookup, manifests[0].table_schema
         spark, identity = lookup.evaluator.spark, RowIdentity(stored, manifests[0].key)
         positions, bodies = [*(range(len(stored)) if has_values else identity.key_fields)], self.bodies.frame(spark)
         if (only := self.first_copy) and only.shared:  # the manifest has the other fields
-            decoded = encoding.decode(bodies, stored, positions, stores_keys=not only.key, fields=["hash"])
+            decoded = encoding.decode(bodies, stored, positions, stores_keys=not only.key, fields=["hash", *extra])
             decoded = only.shared.add_to(decoded, only.writer).withColumn("lacks", F.array().cast("array<string>"))
         else:
-            decoded = encoding.decode(
-                self._with_origin(bodies, manifests), stored, positions, stores_keys=not identity.key_fields
-            )
-        versions = f"{identity.key} AS key", *row_versions.FIELDS, "predecessors"
+            bodies, fields = self._with_origin(bodies, manifests), [*encoding.FIELDS, *extra]
+            decoded = encoding.decode(bodies, stored, positions, stores_keys=not identity.key_fields, fields=fields)
+        versions = f"{identity.key} AS key", *row_versions.FIELDS, "predecessors", *extra
         return decoded.selectExpr(*versions, *(in_columns(stored, self.schema) if has_values else ()))
 
     def _with_origin(self, bodies: DataFrame, manifests: Sequence[Manifest]) -> DataFrame:
@@ -148,32 +153,44 @@ class BatchReader:
         return bodies.join(F.broadcast(wanted), "hash")
 
 
-def open_batches(listing: Listing, manifests: Collection[Manifest], schema: StructType) -> BatchReader:
-    """Find the bodies of some change sets without reading them. Raise LakeError if one is missing."""
-    with_versions = [each for each in manifests if each.versions]
+def open_batches(
+    listing: Listing, manifests: Collection[Manifest], schema: StructType, *, only: Collection[str] | None = None
+) -> BatchReader:
+    """Find the bodies of some change sets, or `only` those with some hashes, unread. Raise LakeError if one is missing."""
+    with_versions = [each for each in manifests if each.versions and (only is None or only)]
     batches = listing.batches_of(with_versions)
     if not with_versions:
         return BatchReader(listing, with_versions, schema, batches, Relation.empty(struct(_BODIES)))
     lookup = listing.lookup
     assert lookup.snapshot is not None
-    failure = f"Some of its replicated rows are missing from the lake. {AUDIT}"
-    bodies = locate_bodies(lookup.evaluator, lookup.snapshot, lookup.values(batches, "hash"), failure)
-    return BatchReader(listing, with_versions, schema, batches, bodies)
+    hashes = lookup.values(batches, "hash") if only is None else only
+    return BatchReader(
+        listing, with_versions, schema, batches, locate_bodies(lookup.evaluator, lookup.snapshot, hashes, _MISSING)
+    )
+
+
+def _stored_bodies(evaluator: Evaluator, snapshot: Snapshot, wanted: Collection[str], failure: str) -> list[dict[str, Any]]:
+    """Return the `SIZED_LOCATIONS` of some bodies. Raise LakeError with the text `failure` if one is missing."""
+    stored = listed(evaluator, evaluator.matching(content_of(snapshot).select(SIZED_LOCATIONS), _hashes(wanted)), "hash")
+    if len({row["hash"] for row in stored}) != len(wanted):
+        raise LakeError(failure)
+    return stored
+
+
+def _hashes(hashes: Collection[str]) -> Relation:
+    return Relation.of(({"hash": each} for each in hashes), "hash string")
 
 
 def locate_bodies(evaluator: Evaluator, snapshot: Snapshot, wanted: Collection[str], failure: str) -> Relation:
     """Return the `hash` and `body` of some batches, unread. Raise LakeError with the text `failure` if one is missing."""
-    content, hashes = content_of(snapshot), Relation.of(({"hash": each} for each in wanted), "hash string")
-    stored = listed(evaluator, evaluator.matching(content.select(SIZED_LOCATIONS), hashes), "hash")
-    if len({row["hash"] for row in stored}) != len(wanted):
-        raise LakeError(failure)
+    content, stored = content_of(snapshot), _stored_bodies(evaluator, snapshot, wanted, failure)
     times = [row["at"] for row in stored if row["at"]]
     # Delta cannot skip files by the random hashes, but it can by the times (`at`) at which the bodies were added.
     candidates = added_between(content, min(times, default=None), max(times, default=None)).select(struct(_BODIES))
     if len(wanted) <= MAX_NAMED_BODIES:
         bodies = candidates.where(lambda column: any_of([column("hash") == each for each in sorted(wanted)]))
     else:
-        bodies = evaluator.matching(candidates, hashes)
+        bodies = evaluator.matching(candidates, _hashes(wanted))
     if sum(row["size"] or 0 for row in stored) <= FETCHED_BYTES:  # each query that decodes them would plan a scan of Delta
         bodies = bodies.fetched()
     return bodies if len(stored) == len(wanted) else evaluator.run_or_plan(_one_intact_copy(bodies.node))
@@ -201,30 +218,45 @@ def in_columns(source: StructType, target: StructType) -> list[str]:
     return [f"{lacks} AS lacks", *columns.converted_values(source, target)]
 
 
-def posts(versions: DataFrame, manifest: Manifest) -> DataFrame:
+def posts(versions: DataFrame, manifest: Manifest, *, count: int | None = None, has_bounds: bool = True) -> DataFrame:
     """Encode versions into batches, and return one edit for `Lake.submit` per batch, with the manifest as a property.
 
-    A change set without versions gets one empty batch, which only announces its columns.
+    A change set without versions gets one empty batch, which only announces its columns. `count` is the number of the `versions`
+    if they are only a part of the change set. Without `has_bounds`, no value of a row is stored outside the bodies.
     """
-    bounded = bounded_columns(manifest.table_schema, manifest.key)
+    bounded = bounded_columns(manifest.table_schema, manifest.key) if has_bounds else []
     if not manifest.versions:
         batches = versions.sparkSession.range(1).select(F.lit(b"").alias("body"), F.lit(0).alias("versions"))
     else:
-        gathered = versions.repartition(1) if manifest.versions < ROWS_PER_TASK else versions
+        gathered = versions.repartition(1) if (count or manifest.versions) < ROWS_PER_TASK else versions
         # Only a large first copy (`shared`) stores each batch's lowest and highest values, by which later reads skip batches.
         names = [each.value_name for each in bounded] if manifest.shared else None
         batches = encoding.encode(gathered, manifest.table_schema, stores_keys=not manifest.key, bounded=names)
+    return batches.select("body", *_post_columns(manifest, {change_sets.DIGEST: _digest(bounded)} if manifest.shared else {}))
+
+
+def reposts(listing: Listing, manifest: Manifest, versions_by_hash: Mapping[str, int]) -> DataFrame:
+    """Return the edits that make stored bodies batches of another change set. No site that has them transfers them again."""
+    evaluator, snapshot = listing.lookup.evaluator, listing.lookup.snapshot
+    assert snapshot is not None
+    sizes = {row["hash"]: row["size"] for row in _stored_bodies(evaluator, snapshot, versions_by_hash, _MISSING)}
+    rows = ({"hash": each, "size": sizes[each], "versions": count} for each, count in versions_by_hash.items())
+    batches = Relation.of(rows, "hash string, size bigint, versions bigint").frame(evaluator.spark)
+    return batches.select("hash", "size", *_post_columns(manifest, {}))
+
+
+def _post_columns(manifest: Manifest, further_properties: Mapping[str, Column]) -> list[Column]:
+    """Return the columns of the edit that posts a batch, other than its body. The batch has a column `versions`."""
     properties = {
         ROW_BATCH: F.lit(manifest.model_dump_json(exclude_none=True)),
         change_sets.VERSION_COUNT: F.col("versions").cast("string"),
-        **({change_sets.DIGEST: _digest(bounded)} if manifest.shared else {}),
+        **further_properties,
     }
-    return batches.select(
-        "body",
+    return [
         F.lit(BATCH_NAME_PREFIX + manifest.id).alias("name"),
         F.create_map(*(each for name, value in properties.items() for each in (F.lit(name), value))).alias("properties"),
         F.lit(str(Action.POST)).alias("action"),
-    )
+    ]
 
 
 def _digest(bounded: Sequence[BoundedColumn]) -> Column:

@@ -1,29 +1,18 @@
-"""Replace a store's change sets with fewer and smaller ones, so that a lake's size follows that of the table.
+"""Keep a folder's change sets few and small after a pass, so that a lake's size follows that of the table.
 
-A replacement covers the same numbers, and has the same versions except for the dominated ones. A site that has applied the
-originals therefore skips it, and any other reaches the same winners. Deletion marks stay, because they are undominated.
-
-A *store* is one site's part of the lake, and a *writer* one table there. A *change set* is the row versions that a writer has
-sent in one *pass* (synchronization), and a *manifest* describes it. A version is *dominated*, or superseded, once a later one has
-replaced it. The *records* and their *state* say what the table has applied: for each writer, all versions up to its *cursor*. A
-*generation* is the change sets since a reseed, which restarts replication from the table of its *founder*.
+Many small change sets of one writer are merged, and the batches with superseded versions are pruned once they outweigh the table.
 """
 
 from __future__ import annotations
 
-import uuid
 from collections import defaultdict
 from collections.abc import Sequence
 from enum import Enum, auto
 
-from pyspark.sql import DataFrame
-from pyspark.sql import functions as F
-
-from pfspark.model.constants import Action
 from pfspark.rules import row_versions
 from pfspark.rules.change_sets import START
 from pfspark.sync.store import Store
-from pfspark.sync.table.change_sets import batches
+from pfspark.sync.table.change_sets import batches, pruning, rewriting
 from pfspark.sync.table.change_sets.batches import open_batches
 from pfspark.sync.table.change_sets.listing import Listing, list_change_sets, open_folder
 from pfspark.sync.table.change_sets.manifests import Manifest
@@ -35,10 +24,8 @@ from pfspark.sync.table.state.records import Records
 
 MAX_CHANGE_SETS = 32
 """The number of one writer's change sets above which the small ones are merged."""
-MAX_APPROVALS = 100
-"""The number of approvals that a replacement keeps. A site that is further behind may hold the earlier deletions again."""
 CHECKS_PER_TURNOVER = 8
-"""Counting the superseded versions reads all of the store's, so it waits until this fraction of their number are new."""
+"""Finding the superseded versions reads the keys of all, so it waits until this fraction of the table's rows are new."""
 
 
 class Due(Enum):
@@ -48,31 +35,31 @@ class Due(Enum):
     SMALL_SETS = auto()
     """A writer may have too many change sets."""
     SUPERSEDED = auto()
-    """In addition, most of a writer's versions may be superseded."""
+    """The batches have more superseded versions than the table has rows."""
 
 
 def schedule(request: Request, listing: Listing, state: State, sent: int) -> tuple[Due, State]:
     """Decide which compaction should follow a pass that sends `sent` versions, and return it with the state to store.
 
-    If superseded versions are to be counted, that state's count of the versions since the last such check is reset.
+    If superseded versions are to be pruned, that state's count of the versions since the last such check is reset.
     """
-    if request.options.pulls and _may_be_mostly_superseded(listing, state, sent):
+    keeps_versions = sent or any(each.versions and each.keeper == listing.folder.store for each in listing.complete)
+    is_check_due = request.options.pulls and keeps_versions and state.tally.unchecked * CHECKS_PER_TURNOVER >= state.tally.rows
+    if is_check_due and is_mostly_superseded(listing, state, sent):
         return Due.SUPERSEDED, state.with_versions_checked()
     # `complete` has the change sets that have arrived in full.
     own_sets = sum(each.writer == state.writer for each in listing.complete)
     return Due.SMALL_SETS if sent and own_sets >= MAX_CHANGE_SETS else Due.NOTHING, state
 
 
-def _may_be_mostly_superseded(listing: Listing, state: State, sent: int) -> bool:
-    """Return whether more than half of this store's versions may be superseded, so that it pays to count them.
+def is_mostly_superseded(listing: Listing, state: State, sent: int = 0) -> bool:
+    """Return whether the change sets that a table has applied have more superseded versions than it has rows.
 
-    Each key has at least one version that is not superseded, so the applied versions minus the keys are an upper limit. The
-    answer is also False until enough versions have been sent or received since the last count (`unchecked`).
+    Each key has one version that is not superseded, and each conflict is another. For a deleted key that is a mark without
+    values, so it does not count as a row. `sent` is the number of versions that the listing lacks.
     """
-    applied = [each for each in listing.complete if not each.follows(state.cursors)]
-    own = sent + sum(each.versions for each in applied if each.store == listing.folder.store)
-    superseded = sent + sum(each.versions for each in applied) - state.tally.keys
-    return 0 < own < 2 * superseded and state.tally.unchecked * CHECKS_PER_TURNOVER >= own
+    versions = sent + sum(each.versions for each in listing.complete if not each.follows(state.cursors))
+    return versions - state.tally.keys - (state.tally.conflicts or 0) > state.tally.rows
 
 
 def compact(request: Request, records: Records, state: State, due: Due) -> bool:
@@ -82,18 +69,29 @@ def compact(request: Request, records: Records, state: State, due: Due) -> bool:
     """
     if due is Due.NOTHING:
         return False
-    store, lookup = request.store, request.store.current()
-    listing = list_change_sets(lookup, state.position_in(open_folder(lookup, store.org, store.name, store.root, store.root_path)))
+    store, listing = request.store, _list(request.store, state)
     current = records.read_again(state)
     if current is None or listing.generation != state.generation:  # another process or a reseed has come between
         return False
-    has_edits = False
-    for manifests in _by_writer(listing, state, store.name):
-        if due is Due.SUPERSEDED and _replace(store, listing, manifests, current, state, if_mostly_superseded=True):
-            has_edits = True
-        elif len(manifests) > MAX_CHANGE_SETS:
-            has_edits = _replace(store, listing, _small_ones(manifests), current, state, if_mostly_superseded=False)
-    return has_edits
+    numerous = [each for each in _by_writer(listing, state, store.name) if len(each) > MAX_CHANGE_SETS]
+    for manifests in numerous:
+        _merge(store, listing, _small_ones(manifests), current, state)
+    has_pruned = due is Due.SUPERSEDED and _prune(store, _list(store, state) if numerous else listing, state)
+    return bool(numerous) or has_pruned
+
+
+def _list(store: Store, state: State) -> Listing:
+    lookup = store.current()
+    return list_change_sets(lookup, state.position_in(open_folder(lookup, store.org, store.name, store.root, store.root_path)))
+
+
+def _prune(store: Store, listing: Listing, state: State) -> bool:
+    """Rewrite this store's batches that have superseded rows, if these outweigh the table. Return whether there were any."""
+    if not is_mostly_superseded(listing, state):
+        return False
+    found = pruning.survey(listing, [each for each in listing.complete if not each.follows(state.cursors)])
+    pruning.prune(store, found, spans := [each for each in found.spans if each.is_kept_by(store.name)])
+    return bool(spans)
 
 
 def _by_writer(listing: Listing, state: State, store: str) -> list[list[Manifest]]:
@@ -120,13 +118,8 @@ def _small_ones(manifests: Sequence[Manifest]) -> Sequence[Manifest]:
     return manifests[first:]
 
 
-def _replace(
-    store: Store, listing: Listing, manifests: Sequence[Manifest], records: Records, state: State, *, if_mostly_superseded: bool
-) -> bool:
-    """Replace consecutive change sets of one writer with a single one that lacks their dominated versions, in one commit.
-
-    With `if_mostly_superseded`, do so only if that drops more than half of the versions. Return whether they were replaced.
-    """
+def _merge(store: Store, listing: Listing, manifests: Sequence[Manifest], records: Records, state: State) -> None:
+    """Replace consecutive change sets of one writer with a single one that lacks their dominated versions, in one commit."""
     evaluator, complete = listing.lookup.evaluator, [each for each in manifests if each in listing.complete]
     schema = listing.schema(complete)
     reader = open_batches(listing, complete, schema)
@@ -137,31 +130,9 @@ def _replace(
     # none.
     relevant = records.current(keys.of_records(records.stored_in(state)), versions)
     survivors = evaluator.run(row_versions.survivors(versions.node, records=relevant.node))
-    if if_mostly_superseded and 2 * survivors.estimated_rows >= reader.count:
-        return False
-    # The replacement has the last manifest's fields, except for these, which must describe all the replaced change sets.
-    update = {
-        "id": uuid.uuid4().hex,
-        "previous": min(each.previous for each in manifests),
-        "versions": survivors.estimated_rows,
-        "columns": schema.jsonValue(),
-        "approved": sorted({numbers for each in manifests for numbers in each.approved})[-MAX_APPROVALS:],
-        "layout": next((each.layout for each in reversed(manifests) if each.layout), None),
-        "format": max(each.format for each in manifests),
-        "overwrite": next((each.overwrite for each in reversed(manifests) if each.overwrite), None),
-        "shared": None,
-        "removed": None,
-        "is_mixed": any(each.is_mixed or len(each.table_schema) < len(schema) for each in complete),
-    }
-    manifest = Manifest.model_validate(manifests[-1].model_dump() | update)
+    manifest = rewriting.rewritten_manifest(listing, manifests, survivors.estimated_rows, state.cursors)
     kept = reader.with_values().join(for_join(evaluator.spark, survivors), [*row_versions.IDENTITY], "left_semi")
-    post_instead(store, listing, kept, manifest, manifests)
-    return True
-
-
-def post_instead(store: Store, listing: Listing, versions: DataFrame, manifest: Manifest, replaced: Sequence[Manifest]) -> None:
-    """Post a change set and delete the batches of others, in one commit."""
-    store.submit_rows(batches.posts(versions, manifest).unionByName(_deletions(listing, replaced), allowMissingColumns=True))
+    rewriting.post_instead(store, listing, [batches.posts(kept, manifest)], manifests)
 
 
 def obsolete_sets(listing: Listing, writer: str) -> list[Manifest]:
@@ -175,14 +146,3 @@ def obsolete_sets(listing: Listing, writer: str) -> list[Manifest]:
     seen = generation.seen if generation and generation.founder == writer else {}
     earlier = (each.manifest for each in listing.all_sets if not listing.includes(each.manifest))
     return [each for each in earlier if each.store == listing.folder.store or not each.follows(seen)]
-
-
-def delete_sets(store: Store, listing: Listing, manifests: Sequence[Manifest]) -> None:
-    """Delete the batches of some change sets, so that maintenance frees their bodies."""
-    store.submit_rows(_deletions(listing, manifests))
-
-
-def _deletions(listing: Listing, manifests: Sequence[Manifest]) -> DataFrame:
-    """Return the edits that delete all batches (the stored items) of some change sets."""
-    items = listing.batches_of(manifests).frame(listing.lookup.evaluator.spark).select("item")
-    return items.withColumn("action", F.lit(str(Action.DELETE)))

@@ -144,7 +144,8 @@ def decode(
     """Unpack bodies into one row for each version, decoding only the wanted columns.
 
     These are the version's own `fields`, the table's columns at the positions `values`, and any stored `key`. `bodies` has
-    `hash`, `body` and, if that is wanted, `origin`. Reading the result fails with `DAMAGED` if a body does not match its hash.
+    `hash`, `body` and, if that is wanted, `origin`. The field `batch` is that hash. Reading the result fails with `DAMAGED` if a
+    body does not match its hash.
     """
     stored, offset, problem = batch_schema(schema, stores_keys=stores_keys), len(struct(VERSION_COLUMNS)), DAMAGED
     included = [
@@ -152,12 +153,12 @@ def decode(
         *(offset + index for index in sorted(values)),
         *range(offset + len(schema), len(stored)),
     ]
-    repeated = struct("origin string") if "origin" in fields else T.StructType()
+    repeated = T.StructType([each for each in struct("origin string, batch string") if each.name in fields])
     result = T.StructType([*(stored[index] for index in included), *repeated])
     common = arrow_schema(result)
 
     def read(batches: Iterator[pa.RecordBatch]) -> Iterator[pa.RecordBatch]:
-        """Check each body against its SHA-256 hash, and yield its wanted columns, with any `origin` repeated for each row."""
+        """Check each body against its SHA-256 hash, and yield its wanted columns, with the `repeated` ones in each row."""
         options = pa.ipc.IpcReadOptions(included_fields=included, use_threads=False)
         for batch in batches:
             for digest, body, *others in zip(*batch.columns, strict=True):
@@ -172,5 +173,5 @@ def decode(
                         [each if each.type == kind else each.cast(kind) for each, kind in arrays], schema=common
                     )
 
-    decoded = bodies.select("hash", "body", *repeated.names).mapInArrow(read, result)
+    decoded = bodies.withColumn("batch", F.col("hash")).select("hash", "body", *repeated.names).mapInArrow(read, result)
     return decoded.withColumn("predecessors", or_null(F.col("predecessors"))) if "predecessors" in fields else decoded

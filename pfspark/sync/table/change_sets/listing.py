@@ -11,9 +11,11 @@ complete change set, of which only the first batch is then read.
 
 from __future__ import annotations
 
+import re
 from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from datetime import timedelta
 from functools import reduce
 from operator import and_
 from typing import Any, NamedTuple
@@ -25,7 +27,7 @@ from pyspark.sql.types import StructType
 
 from pfspark import cnset
 from pfspark.errors import RefusedError
-from pfspark.model.constants import REVISION_ACTIONS, Action, Entry
+from pfspark.model.constants import ERASE_WITHIN, REVISION_ACTIONS, Action, Entry
 from pfspark.query import pending
 from pfspark.query.folders.related_folders import RelatedFolders
 from pfspark.query.folders.store_view import StoreView
@@ -74,6 +76,7 @@ class Folder:
         id: Its ID, or `@EDIT_ID` if its creation is pending.
         replicas: The stores on its replica list.
         incarnation: The incarnation of the store's replica, which changes when the store recovers from a loss.
+        erase_within: The time in which deleted values must leave the lakes, if the folder of its schema has one.
     """
 
     org: str
@@ -82,6 +85,7 @@ class Folder:
     path: str
     replicas: frozenset[str]
     incarnation: int
+    erase_within: timedelta | None = None
 
 
 @dataclass(frozen=True)
@@ -204,6 +208,12 @@ class Listing:
             batches = list_change_sets(self.lookup, replace(self.position, summaries=others)).batches
         return self.lookup.where(batches, id=sorted(ids))
 
+    def with_all_batches(self) -> Listing:
+        """Return this listing with the batches that summaries have kept out of it, for a caller that needs most of them."""
+        if not self.position.summaries:
+            return self
+        return list_change_sets(self.lookup, replace(self.position, summaries={})).at_least(self.generation)
+
     def schema(self, manifests: Iterable[Manifest]) -> StructType:
         """Return the columns of some change sets, combined. Raise RefusedError if that is impossible."""
         try:
@@ -246,9 +256,17 @@ def open_folders(lookup: Lookup, org: str, view: StoreView, paths: Mapping[str, 
     for row in lookup.records("replicas", "folder", "life", org=org, store=view.store, folder=[*paths]):
         incarnations[row["folder"]] = max(row["life"], incarnations[row["folder"]])
     return [
-        Folder(org, view.store, each, path, frozenset(view.folders[each].listed), incarnations[each])
+        Folder(org, view.store, each, path, frozenset(view.folders[each].listed), incarnations[each], _erase_within(view, each))
         for each, path in paths.items()
     ]
+
+
+def _erase_within(view: StoreView, folder: str) -> timedelta | None:
+    """Return the limit of a folder's parent. Sites that start at the same time each create one, of which the shortest counts."""
+    path = view.path(view.folders[folder].parent)
+    limited = (each for each, one in view.folders.items() if ERASE_WITHIN in one.properties)
+    values = (view.folders[each].properties[ERASE_WITHIN] for each in limited if view.path(each) == path)
+    return min((timedelta(seconds=int(each)) for each in values if re.fullmatch("[0-9]{1,10}", each)), default=None)
 
 
 def list_change_sets(lookup: Lookup, position: Position) -> Listing:

@@ -90,6 +90,8 @@ class Manifest(BaseModel, frozen=True):
         shared: What its versions have in common, if it is a large first copy. Each batch then has a `batches.Digest`.
         removed: If the table has no key, bounds that include every row that it deletes. Its other versions have new keys. None
             means that neither is known.
+        rewritten_by: The store that has posted it in place of other change sets, unless an earlier release has.
+        superseded_by: If versions were left out of it, the number up to which each writer's versions supersede these.
     """
 
     format: Literal[1, 2, 3] = 1
@@ -112,6 +114,8 @@ class Manifest(BaseModel, frozen=True):
     rows: int | None = None
     shared: SharedVersion | None = None
     removed: tuple[Bounds, ...] | None = None
+    rewritten_by: str | None = None
+    superseded_by: dict[str, int] | None = None
 
     @field_validator("columns")
     @classmethod
@@ -124,6 +128,16 @@ class Manifest(BaseModel, frozen=True):
     def store(self) -> str:
         """The writer's store."""
         return generations.store_of(self.writer)
+
+    @property
+    def keeper(self) -> str:
+        """The store that rewrites it when that is due. Others first wait for that store, so that the work is done once."""
+        return self.rewritten_by or self.store
+
+    @property
+    def has_had_versions(self) -> bool:
+        """Whether its writer has sent versions in it, even if all were superseded and left out since."""
+        return self.versions > 0 or self.superseded_by is not None
 
     @cached_property
     def table_schema(self) -> StructType:

@@ -188,6 +188,11 @@ class Records:
         else:
             self._delete(f"step > {state.base_step} AND step < {current._merge_recent(state).step}")
 
+    def release_base(self) -> None:
+        """Store the records that the last state's base implies, and delete all earlier ones, so that none needs its batches."""
+        state = self.states[0]
+        self._delete(f"step < {(self._rewrite(state) if state.base else state).first_step}")
+
     def _rewrite(self, state: State) -> State:
         """Append a copy of all current records, and return the state from which only that copy counts."""
         rewritten = state.with_records_rewritten()
@@ -231,6 +236,19 @@ def read_all_records(tables: Tables, evaluator: Evaluator, pairs: Sequence[str])
         found[row["pair"]].append(State.from_json(row["state"]))
     oldest = {row["pair"]: row["oldest_step"] for row in rows}
     return {pair: Records(tables, evaluator, pair, stored, _counting(found[pair]), oldest.get(pair)) for pair in pairs}
+
+
+def pairs_with_base(tables: Tables, evaluator: Evaluator) -> set[str]:
+    """Return the pairs that have a list of the batches of a base."""
+    stored = tables.recent_snapshot().relation(TABLE_RECORDS)
+    described = stored.where(lambda column: (column("state") > "") & (column("key") > ""))
+    pairs = _distinct_pairs(described.select(struct("pair string")).fetched().node)
+    return {row["pair"].removesuffix(BASE_SUFFIX) for row in listed(evaluator, evaluator.run_few(pairs), "pair")}
+
+
+@rule("pair string")
+def _distinct_pairs(rows: DataFrame) -> DataFrame:
+    return rows.select("pair").distinct()
 
 
 def _counting(states: Sequence[State]) -> list[State]:

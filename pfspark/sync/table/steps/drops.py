@@ -11,7 +11,7 @@ from __future__ import annotations
 import uuid
 
 from pfspark.rules.change_sets import START
-from pfspark.sync.table.change_sets import compaction
+from pfspark.sync.table.change_sets import batches, compaction, rewriting
 from pfspark.sync.table.change_sets.generations import Generation
 from pfspark.sync.table.change_sets.manifests import Manifest, format_for
 from pfspark.sync.table.steps.observation import Observation
@@ -43,7 +43,7 @@ def announce_drop(observed: Observation) -> Generation:
     )
     listing = observed.listing.at_least(generation)
     obsolete, no_versions = compaction.obsolete_sets(listing, generation.founder), observed.lookup.evaluator.spark.range(0)
-    compaction.post_instead(observed.request.store, listing, no_versions, manifest, obsolete)
+    rewriting.post_instead(observed.request.store, listing, [batches.posts(no_versions, manifest)], obsolete)
     return generation
 
 

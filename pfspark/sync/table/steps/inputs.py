@@ -250,7 +250,7 @@ def _may_have_unrecorded_rows(plan: Plan, synchronized: Relation | None) -> bool
     state = plan.observed.state
     # The log reaches back to the last pass, and nothing suggests that the sync has written the table since then.
     has_all_writes = state and plan.observed.has_all_commits and not (state.is_in_doubt or plan.unrecorded_write)
-    return synchronized is None and not has_all_writes
+    return synchronized is None and (not has_all_writes or plan.writer.lacks_proof(plan.observed.cursors))
 
 
 def _version_after_unrecorded_pass(plan: Plan) -> int | None:

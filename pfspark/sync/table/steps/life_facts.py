@@ -134,7 +134,7 @@ def _was_rebuilt_without_records(observed: Observation) -> bool:
     request, table, listing = observed.request, observed.table, observed.listing
     if table is None or table.is_unwritten or observed.incarnation == 1 or request.options.reset:
         return False
-    has_sent_rows = any(each.manifest.versions and each.manifest.store == request.store.name for each in listing.sets)
+    has_sent_rows = any(each.manifest.has_had_versions and each.manifest.store == request.store.name for each in listing.sets)
     # A manifest describes the changes sent in one pass. Its `source` identifies the sending table, including its Delta ID.
     is_source = any(each.manifest.source == observed.source for each in listing.all_sets)
     has_received = any((each.marker or "").startswith(request.marker_prefix) for each in table.history.commits)
@@ -154,7 +154,9 @@ def _known_facts(observed: Observation, finding: Finding, holds: Holds | None) -
     has_waiting_rows = bool(observed.tally.waiting.get(Wait.PULL)) or bool(state and state.held)
     # The descriptions (manifests) of the changes in which other sites have sent rows.
     others = [
-        each.manifest for each in observed.listing.sets if each.manifest.versions and each.manifest.store != request.store.name
+        each.manifest
+        for each in observed.listing.sets
+        if each.manifest.has_had_versions and each.manifest.store != request.store.name
     ]
     facts = Facts(
         change=change,

@@ -80,7 +80,7 @@ def has_edits_unseen_by_reseed(observed: Observation) -> bool:
     if state is None or generation is None or state.generation == generation or is_founded_here(observed):
         return False
     own = (each.manifest for each in observed.listing.all_sets if each.manifest.writer == state.writer)
-    unseen = [each for each in own if each.versions and each.follows(generation.seen)]
+    unseen = [each for each in own if each.has_had_versions and each.follows(generation.seen)]
     return bool(unseen) and not any(each.overwrite for each in unseen)
 
 

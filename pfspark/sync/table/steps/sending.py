@@ -57,6 +57,8 @@ def send(plan: Plan, decisions: Decisions, held: Held, reports: Reports) -> bool
         observed.former_layout,
         _overwrite(plan, decisions.totals.sent),
     )
+    # Bounds stay in the lake for good. Those of a table without a key are values of its rows, which must be erasable.
+    has_bounds, removed = bool(plan.columns.key) or observed.listing.folder.erase_within is None, decisions.inputs.removed
     manifest = Manifest(
         format=format_for(plan.columns.key, generation, overwrite),
         id=uuid.uuid4().hex,
@@ -76,12 +78,12 @@ def send(plan: Plan, decisions: Decisions, held: Held, reports: Reports) -> bool
         overwrite=overwrite,
         rows=decisions.implied_rows,
         shared=decisions.shared if decisions.totals.sent else None,
-        removed=None if decisions.inputs.removed is None else (*decisions.inputs.removed,),
+        removed=None if removed is None or (removed and not has_bounds) else (*removed,),
     )
     # A hint for the submission: few versions are sent, and their rows are either already read or come from a small table.
     is_few = manifest.versions <= FEW_ROWS and (decisions.inputs.packed is not None or not is_bulk(table.estimated_rows))
     reports.progress(0, manifest.versions)
-    with checking_sizes(batches.posts(outgoing_versions(decisions), manifest)) as posts:
+    with checking_sizes(batches.posts(outgoing_versions(decisions), manifest, has_bounds=has_bounds)) as posts:
         observed.request.store.submit_rows(posts, expect_few=is_few)
     reports.progress(manifest.versions, manifest.versions)
     if not (observed.rebuild and decisions.implied_rows):  # a rebuild that leaves rows is routine

@@ -5,7 +5,8 @@ its writer again by the `Manifest.source`, and takes all change sets as incoming
 and those that equal its rows just after the sync's last commit (`row_decisions.proven_versions`). The records are rebuilt from
 these. A row that still differs is paired with an equal version if there is one, and is otherwise sent so that it loses conflicts.
 
-A pass that was killed after it had sent needs no recovery. The next one finds that change set above its own cursor.
+A pass that was killed after it had sent needs no recovery. The next one finds that change set above its own cursor, unless
+it has been pruned since.
 
 A *pass* is one run of the sync between the user's Delta table and its *folder*, which holds the replicated rows. The *records*
 remember each key's row as it was last synchronized. The *state* is the checkpoint that a pass stores: the table version and the
@@ -18,7 +19,7 @@ table's history. The *incarnation* starts at 1, and rises when the site recovers
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
 from pfspark.rules.change_sets import START
@@ -51,6 +52,10 @@ class Writer:
     previous: int
     floor: int
     number: int
+
+    def lacks_proof(self, cursors: Mapping[str, int]) -> bool:
+        """Return whether versions that it has sent were pruned before the records had them. Their rows then look like edits."""
+        return any(each.superseded_by is not None and each.follows(cursors) for each in self.change_sets)
 
 
 @dataclass(frozen=True)
@@ -96,6 +101,8 @@ def _are_records_outdated(observed: Observation, writer: Writer) -> bool:
         return True
     if state is None:
         return bool(writer.change_sets)
+    if writer.lacks_proof(state.cursors):
+        return True
     is_write_in_doubt = state.is_in_doubt or (abandoned is not None and not observed.has_all_commits)
     return is_write_in_doubt or state.incarnation != observed.incarnation or state.writer != writer.label
 

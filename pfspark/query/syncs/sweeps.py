@@ -1,0 +1,63 @@
+"""What a schema's health remembers about its sweeps, which remove superseded rows from the lake. See `sync.replicate.sweep`."""
+
+from __future__ import annotations
+
+from datetime import datetime
+
+from pydantic import BaseModel
+
+
+class Removal(BaseModel, frozen=True):
+    """Batches that have left a table's folder, and whose bodies maintenance has yet to remove from the lake's files.
+
+    Attributes:
+        since: The earliest time at which their values can have been superseded.
+        at: The time from which maintenance may delete the bodies, apart from their retention.
+        round: The lake's round when they had left. A body stays until the peers have read the round that has posted it.
+    """
+
+    since: datetime
+    at: datetime
+    round: int
+
+
+class SweptTable(BaseModel, frozen=True):
+    """What the sweeps have found in one table's folder.
+
+    Attributes:
+        at: The time of the last sweep that has succeeded.
+        listing: A digest of the change sets that it has left, and `deleted` one of the batches that were gone by then.
+        awaited: The change sets that it could not rewrite, or has left to their keeper. Each has the earliest time at which its
+            values can have been superseded.
+        failure: Why a later sweep has failed.
+    """
+
+    at: datetime
+    listing: str = ""
+    deleted: str = ""
+    awaited: dict[str, datetime] = {}
+    removals: list[Removal] = []
+    failure: str | None = None
+
+
+class Overdue(BaseModel, frozen=True):
+    """The reason why a table's deleted values stay longer than allowed, and `since` when that is known."""
+
+    since: datetime
+    problem: str
+
+
+class Sweeps(BaseModel, frozen=True):
+    """The sweeps of a schema.
+
+    Attributes:
+        due_at: The time of the next one.
+        limit_s: The limit of the erasure in seconds during the last one, if there was one.
+        tables: The tables that need watching, by their names in lower case.
+        overdue: The tables whose erasure is overdue, or cannot be in time.
+    """
+
+    due_at: datetime
+    limit_s: int | None = None
+    tables: dict[str, SweptTable] = {}
+    overdue: dict[str, Overdue] = {}

@@ -1,0 +1,127 @@
+"""The schedule by which deleted values leave the lakes within a limit, and the reasons why they may not.
+
+With a call and a `maintain` per day at each site, a superseded value goes through these stages:
+
+1. A sweep at the site that keeps its batch rewrites that batch. Sweeps are `interval` apart.
+2. If that site has not done so after `patience`, any other does.
+3. The other sites receive the rewrite, which takes up to a day.
+4. After `RETENTION`, `maintain` deletes the former body from `content`.
+5. After the lake's history, `maintain` deletes the file that has it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from datetime import datetime, timedelta
+
+from pfspark.errors import RefusedError
+from pfspark.model.constants import MIN_TIME
+from pfspark.model.units import show_duration
+from pfspark.query.syncs.sweeps import Removal, SweptTable
+from pfspark.storage.delta import table_creation
+from pfspark.storage.rounds import cursors, ledger_queries
+from pfspark.sync.store import Site
+from pfspark.sync.table.change_sets import generations
+from pfspark.sync.table.remedies import Commands
+
+DAY = timedelta(days=1)
+RETENTION = timedelta(hours=12)
+"""How long a table's folder keeps the body of a deleted batch, for a pass or a verification that is still reading it."""
+MIN_INTERVAL = timedelta(hours=12)
+RETRY_INTERVAL = timedelta(hours=1)
+"""The time after which a sweep that has failed is repeated."""
+DELAYS = timedelta(days=8)
+"""The time that the stages take besides two intervals and the history, because each may have to wait for the next day."""
+MIN_LIMIT = DELAYS + table_creation.MIN_HISTORY
+
+
+def interval(limit: timedelta | None) -> timedelta:
+    """Return the time between two sweeps. It is long, so that a batch is rewritten once for many changes.
+
+    It depends only on the limit, because a site does not know the history of the other lakes.
+    """
+    return max(MIN_INTERVAL, (limit - longest_history(limit) - DELAYS) / 2) if limit else MIN_INTERVAL
+
+
+def patience(limit: timedelta | None) -> timedelta:
+    """Return how long after a sweep a value that was superseded since is left to the keeper of its batch."""
+    return 2 * interval(limit) + 3 * DAY
+
+
+def longest_history(limit: timedelta) -> timedelta:
+    """Return the longest history with which a lake can erase within a limit."""
+    return min(limit - DELAYS, limit / 2)
+
+
+def history_problem(limit: timedelta, history: timedelta, commands: Commands) -> str | None:
+    """Return a clause and a remedy if a lake's history does not allow a limit, and otherwise None."""
+    if limit < MIN_LIMIT:
+        shortest = show_duration(MIN_LIMIT)
+        cause = f"deleted rows cannot be erased within {show_duration(limit)}, because that takes at least {shortest}"
+        return f"{cause}. To allow that time, {commands.repeat('--erase-within', shortest)}"
+    if history <= longest_history(limit):
+        return None
+    kept = "for ever" if history > table_creation.MAX_HISTORY else f"for {show_duration(history)}"
+    cause = f"deleted rows cannot be erased within {show_duration(limit)}, because this lake keeps its history {kept}"
+    shorten = commands.of_lake("maintain", "--history", show_duration(longest_history(limit) // DAY * DAY))
+    return f"{cause}. To shorten that, which also limits time travel, {shorten}"
+
+
+def store_limit(site: Site, limit: timedelta | None, commands: Commands, *, dry_run: bool) -> bool:
+    """Make all sites erase within a limit, or stop that if it is None. Return whether this has submitted an edit.
+
+    Raises:
+        RefusedError: If this lake's history does not allow the limit.
+    """
+    if limit and (problem := history_problem(limit, table_creation.retained_history(site.tables), commands)):
+        raise RefusedError(f"Nothing was changed: {problem}.")
+    if dry_run:
+        return False
+    has_restored = limit is None and site.set_retention(None, instead_of=RETENTION)
+    return site.set_erase_within(limit) or has_restored
+
+
+def unread_hosts(site: Site, round: int) -> list[str]:
+    """Return the peers that have not read this lake's messages up to a round. It keeps the bodies that these carry."""
+    head = site.runner.last_head()
+    peers = head.hosts[site.org].peers if site.org in head.hosts else ()
+    records = {each: cursors.peer_record(head.snapshot.row.cursors, site.org, each) for each in peers}
+    return sorted(host for host, each in records.items() if each.acknowledged < min(each.sent, round))
+
+
+def after_maintenance(
+    site: Site, tables: Mapping[str, SweptTable], history: timedelta, *, postponed_to: datetime | None
+) -> dict[str, SweptTable]:
+    """Return the tables with only those removals whose bodies may still be in a file of the lake.
+
+    One maintenance must have deleted a body, and another one its file after the `history`. It keeps a body that a peer has yet to
+    pull, so a removal that is waiting for a peer is `postponed_to` a time, if there is one.
+    """
+    rounds = [each.round for table in tables.values() for each in table.removals]
+    maintained = ledger_queries.maintenance_times(site.tables, min(rounds)) if rounds else []
+    purged_at = max((each for each in maintained if maintained[-1] - each >= history), default=MIN_TIME)
+
+    def remaining(table: SweptTable) -> Iterator[Removal]:
+        for each in table.removals:
+            is_new = each.at == table.at  # no peer can have read the latest rounds yet
+            if not is_new and unread_hosts(site, each.round):
+                yield each.model_copy(update={"at": postponed_to or each.at})
+            elif each.at + RETENTION > purged_at:
+                yield each
+
+    return {name: each.model_copy(update={"removals": [*remaining(each)]}) for name, each in tables.items()}
+
+
+def delay_problem(site: Site, table: SweptTable, limit: timedelta, now: datetime, commands: Commands) -> str | None:
+    """Return a clause and a remedy if a table's deleted values may have stayed longer than the limit, and otherwise None."""
+    overdue = f"rows that were deleted over {show_duration(limit)} ago may still be in the lake"
+    if stores := sorted({generations.store_of(each) for each, since in table.awaited.items() if now - since > limit}):
+        cause = f"{overdue}, because some changes of {' and '.join(stores)} have not arrived in full"
+        return f"{cause}. Keep replicating there. If that site is gone, replace all copies with this table: {commands.reseed()}"
+    if not (late := [each for each in table.removals if now - each.since > limit]):
+        return None
+    if hosts := unread_hosts(site, late[0].round):
+        cause = f"{overdue}, because {' and '.join(hosts)} has not received them. Its own lake is not erased either"
+        return f"{cause}. Replicate there, or retire that site and delete its lake. To see it, {commands.of_lake('status')}"
+    cause = f"{overdue}. They leave its files once it has been maintained for as long as it keeps its history"
+    return f"{cause}. Every day, {commands.of_lake('maintain')}"

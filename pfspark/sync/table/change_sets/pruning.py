@@ -1,0 +1,196 @@
+"""Find the batches that have the values of superseded versions, and rewrite only these.
+
+This reads only the folder, so it also works for a table that this site does not replicate. Deletion marks and conflicts stay,
+because no version dominates them.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from itertools import groupby
+from operator import attrgetter
+
+from pyspark.sql import DataFrame
+from pyspark.sql import functions as F
+from pyspark.sql.types import StructType
+
+from pfspark.rules import row_versions
+from pfspark.spark.data.conversion import struct
+from pfspark.spark.data.relation import Relation
+from pfspark.spark.graph.dag import rule
+from pfspark.sync.store import Store
+from pfspark.sync.table.change_sets import batches, rewriting
+from pfspark.sync.table.change_sets.batches import LOCATED_VERSIONS, open_batches
+from pfspark.sync.table.change_sets.listing import Listing
+from pfspark.sync.table.change_sets.manifests import Manifest
+from pfspark.sync.table.rows.sizing import for_join, is_bulk, lazy, listed, materialized
+
+_IDENTITY = "key string, origin string, cn bigint"
+
+
+@dataclass(frozen=True)
+class Span:
+    """A range of one writer's numbers, whose change sets are only rewritten together. Usually it has one.
+
+    Attributes:
+        sets: The complete change sets, which overlap, in the order of their numbers.
+        remnants: The incomplete ones within the range.
+    """
+
+    sets: Sequence[Manifest]
+    remnants: Sequence[Manifest] = ()
+
+    @property
+    def last(self) -> Manifest:
+        """The change set that ends the range. All sites choose the same one."""
+        return self.sets[-1]
+
+    @property
+    def is_redundant(self) -> bool:
+        """Whether it has some versions more than once."""
+        return len(self.sets) > 1 or bool(self.remnants)
+
+    def is_kept_by(self, store: str) -> bool:
+        """Return whether a store should rewrite it at once. A remnant may be a rewrite that is still arriving."""
+        return self.last.keeper == store and not self.remnants
+
+
+@dataclass(frozen=True)
+class Survey:
+    """The superseded versions of some complete change sets.
+
+    Attributes:
+        spans: The ranges that have the values of such versions, or are redundant.
+        dominated: The versions, each with its `batch`.
+        batches: The number of versions in each batch by the hash of its body, by the ID of the change set.
+        affected: The hashes of the bodies that have any dominated version, which may be a deletion mark.
+        numbers: The number up to which the change sets have the versions of each writer without a gap.
+    """
+
+    listing: Listing
+    spans: Sequence[Span]
+    dominated: Relation
+    batches: Mapping[str, Mapping[str, int]]
+    affected: frozenset[str]
+    numbers: Mapping[str, int]
+
+
+def survey(listing: Listing, manifests: Sequence[Manifest]) -> Survey:
+    """Find the versions of some complete change sets that others of them dominate. This decodes only their keys."""
+    listing, by_set = listing.with_all_batches(), defaultdict[str, dict[str, int]](dict)
+    evaluator = listing.lookup.evaluator
+    for row in listed(evaluator, listing.batches_of(manifests).select(struct("id string, hash string, versions bigint")), "hash"):
+        if row["versions"]:
+            by_set[row["id"]][row["hash"]] = row["versions"]
+    dominated = _dominated(listing, [each for each in manifests if each.versions], by_set)
+    affected = [] if dominated.is_empty else listed(evaluator, evaluator.run_few(_by_batch(dominated.node)), "batch")
+    with_values = {row["batch"] for row in affected if row["has_values"]}
+    spans = [
+        span
+        for span in _spans(listing, manifests)
+        if span.is_redundant or any(not with_values.isdisjoint(by_set[each.id]) for each in span.sets)
+    ]
+    linked = (each.manifest for each in listing.sets if each.is_linked and each.manifest in manifests)
+    numbers = dict(sorted((each.writer, each.number) for each in linked))  # the highest number of each writer comes last
+    return Survey(listing, spans, dominated, by_set, frozenset(row["batch"] for row in affected), numbers)
+
+
+def _dominated(listing: Listing, manifests: Sequence[Manifest], by_set: Mapping[str, Mapping[str, int]]) -> Relation:
+    """Materialize the dominated versions of some change sets.
+
+    A change set has one version of a key, so of the largest one only those count whose key another has too.
+    """
+    evaluator = listing.lookup.evaluator
+    only_inserts = all(not each.key and each.removed == () for each in manifests)
+    if len(manifests) < 2 or only_inserts:
+        return Relation.empty(struct(LOCATED_VERSIONS))
+    *smaller, largest = sorted(manifests, key=attrgetter("versions"))
+    hashes = {body for each in smaller for body in by_set[each.id]} - by_set[largest.id].keys()
+    others = open_batches(listing, smaller, StructType(), only=hashes).versions(with_batch=True)
+    later = materialized(evaluator, others.node, others.estimated_rows)
+    large = open_batches(listing, [largest], StructType()).versions(with_batch=True).frame(evaluator.spark)
+    contested = large.join(for_join(evaluator.spark, later.select(struct("key string"))), "key", "left_semi")
+    found = evaluator.run(lazy(contested, LOCATED_VERSIONS, largest.versions).node)
+    return evaluator.run(row_versions.dominated(found.union(later).node))
+
+
+@rule("batch string, has_values boolean")
+def _by_batch(versions: DataFrame) -> DataFrame:
+    return versions.groupBy("batch").agg(F.bool_or(F.col("hash").isNotNull()).alias("has_values"))
+
+
+def _spans(listing: Listing, manifests: Sequence[Manifest]) -> Iterator[Span]:
+    """Group complete change sets into spans, in the order of their writers and numbers."""
+    incomplete = [each.manifest for each in listing.sets if not each.is_complete]
+    for writer, of_writer in groupby(sorted(manifests, key=attrgetter("writer", "previous")), attrgetter("writer")):
+        groups: list[list[Manifest]] = []
+        for each in of_writer:
+            if groups and each.previous < max(one.number for one in groups[-1]):
+                groups[-1].append(each)
+            else:
+                groups.append([each])
+        for group in groups:
+            first, last = group[0].previous, max(each.number for each in group)
+            remnants = [each for each in incomplete if each.writer == writer and first <= each.previous and each.number <= last]
+            yield Span(sorted(group, key=attrgetter("number", "id")), remnants)
+
+
+def prune(store: Store, found: Survey, spans: Sequence[Span]) -> None:
+    """Rewrite some of a survey's spans without their dominated versions. Each commit leaves a valid folder."""
+    runs: list[list[Span]] = []
+    for span in spans:
+        if runs and _can_merge(runs[-1][-1], span):
+            runs[-1].append(span)
+        else:
+            runs.append([span])
+    for run in runs:
+        _rewrite(store, found, run)
+
+
+def _can_merge(first: Span, second: Span) -> bool:
+    """Return whether two spans can become one change set, which saves a commit, and still keep their unaffected batches.
+
+    A large one stays apart, because a site that has applied only the first would have to read both.
+    """
+    is_plain = not any(each.is_redundant or is_bulk(each.last.versions) for each in (first, second))
+    follows = (first.last.writer, first.last.number) == (second.last.writer, second.last.previous)
+    return is_plain and follows and first.last.columns == second.last.columns
+
+
+def _rewrite(store: Store, found: Survey, run: Sequence[Span]) -> None:
+    """Replace the change sets of consecutive spans with one, which has the same bodies for their unaffected batches."""
+    listing, evaluator = found.listing, found.listing.lookup.evaluator
+    sets = [each for span in run for each in span.sets]
+    schema = listing.schema(sets)
+    reused = {body: count for span in run for body, count in _reusable(found, span, schema).items()}
+    reader = open_batches(listing, sets, schema, only={body for each in sets for body in found.batches[each.id]} - reused.keys())
+    count = evaluator.run(_without(reader.versions().node, dominated=found.dominated.node)).estimated_rows
+    manifest = rewriting.rewritten_manifest(listing, sets, count + sum(reused.values()), found.numbers)
+    posts = [batches.reposts(listing, manifest, reused)] if reused else []
+    if count or not reused:
+        dominated = for_join(evaluator.spark, found.dominated.select(struct(_IDENTITY)))
+        kept = reader.with_values().join(dominated, [*row_versions.IDENTITY], "left_anti")
+        posts.append(batches.posts(kept, manifest, count=count))
+    replaced = [*sets, *(each for span in run for each in span.remnants)]
+    rewriting.post_instead(store, listing, posts, replaced)
+
+
+def _reusable(found: Survey, span: Span, schema: StructType) -> dict[str, int]:
+    """Return the batches of a span that stay as they are, each with its number of versions.
+
+    Only a body that all its change sets have is sure to share no version with another body.
+    """
+    if any(each.table_schema != schema for each in span.sets):
+        return {}
+    return {
+        body: count
+        for body, count in found.batches[span.last.id].items()
+        if body not in found.affected and all(body in found.batches[each.id] for each in span.sets)
+    }
+
+
+@rule(_IDENTITY)
+def _without(versions: DataFrame, *, dominated: DataFrame) -> DataFrame:
+    return versions.select(*row_versions.IDENTITY).join(dominated, [*row_versions.IDENTITY], "left_anti").distinct()

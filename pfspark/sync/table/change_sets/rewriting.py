@@ -1,0 +1,71 @@
+"""Post a change set in place of others, and delete change sets.
+
+A rewritten change set covers the same numbers as those that it replaces, and has the same versions except for dominated ones. A
+site that has applied the originals therefore skips it, and any other reaches the same winners. Any store may rewrite any change
+set. If two do so at once, the folder has both results, and readers take each version once.
+"""
+
+from __future__ import annotations
+
+import uuid
+from collections.abc import Mapping, Sequence
+from functools import reduce
+
+from pyspark.sql import DataFrame
+from pyspark.sql import functions as F
+
+from pfspark.model.constants import Action
+from pfspark.sync.store import Store
+from pfspark.sync.table.change_sets.listing import Listing
+from pfspark.sync.table.change_sets.manifests import Manifest
+
+MAX_APPROVALS = 100
+"""The number of approvals that a rewritten change set keeps. A site that is further behind may hold earlier deletions again."""
+
+
+def rewritten_manifest(
+    listing: Listing, manifests: Sequence[Manifest], versions: int, superseded_by: Mapping[str, int]
+) -> Manifest:
+    """Describe the change set with a number of `versions` that replaces consecutive ones of a writer, in the order of numbers.
+
+    It has the last manifest's fields, except for those that must describe all. `superseded_by` has, for each writer, the number
+    up to which its versions were considered in leaving out dominated ones.
+    """
+    complete = [each for each in manifests if each in listing.complete]
+    schema = listing.schema(complete)
+    numbers = sorted(item for each in (superseded_by, *(each.superseded_by or {} for each in complete)) for item in each.items())
+    is_shortened = versions < sum(each.versions for each in complete) or any(each.superseded_by for each in complete)
+    update = {
+        "id": uuid.uuid4().hex,
+        "previous": min(each.previous for each in manifests),
+        "versions": versions,
+        "columns": schema.jsonValue(),
+        "approved": sorted({numbers for each in manifests for numbers in each.approved})[-MAX_APPROVALS:],
+        "layout": next((each.layout for each in reversed(manifests) if each.layout), None),
+        "former_layout": next((each.former_layout for each in manifests if each.former_layout is not None), None),
+        "format": max(each.format for each in manifests),
+        "overwrite": next((each.overwrite for each in reversed(manifests) if each.overwrite), None),
+        "shared": None,
+        "removed": None,
+        "is_mixed": any(each.is_mixed or len(each.table_schema) < len(schema) for each in complete),
+        "rewritten_by": listing.folder.store,
+        "superseded_by": dict(numbers) if is_shortened else None,  # the highest number of each writer comes last
+    }
+    return Manifest.model_validate(manifests[-1].model_dump() | update)
+
+
+def post_instead(store: Store, listing: Listing, posts: Sequence[DataFrame], replaced: Sequence[Manifest]) -> None:
+    """Submit the `posts` of a change set's batches, and delete the batches of others, in one commit."""
+    edits = [*posts, _deletions(listing, replaced)]
+    store.submit_rows(reduce(lambda first, second: first.unionByName(second, allowMissingColumns=True), edits))
+
+
+def delete_sets(store: Store, listing: Listing, manifests: Sequence[Manifest]) -> None:
+    """Delete the batches of some change sets, so that maintenance frees their bodies."""
+    store.submit_rows(_deletions(listing, manifests))
+
+
+def _deletions(listing: Listing, manifests: Sequence[Manifest]) -> DataFrame:
+    """Return the edits that delete all batches (the stored items) of some change sets."""
+    items = listing.batches_of(manifests).frame(listing.lookup.evaluator.spark).select("item")
+    return items.withColumn("action", F.lit(str(Action.DELETE)))

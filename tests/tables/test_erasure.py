@@ -1,0 +1,238 @@
+"""Superseded values leave the lakes: all of them with `erase_within`, and most of them without it.
+
+The days pass only for pfspark here, so these tests stop at the latest version of `content`. `test_erasure_days` checks the files.
+"""
+
+import json
+from datetime import timedelta
+
+import pytest
+
+from pfspark.errors import RefusedError
+from pfspark.lake.syncs import Syncs
+from pfspark.model.constants import ROW_BATCH
+from pfspark.query.syncs import table_overview
+from pfspark.sync.replicate import schema_sync  # noqa: F401 - only loaded modules get the clock
+from pfspark.sync.table import table_pass
+from tests.support.clocks import clock_ahead
+from tests.support.lake_contents import bodies, in_any_file, in_bodies, rows_of
+from tests.support.schemas import schemas, settle
+from tests.support.syncs import Killed
+from tests.support.table_sync import kill
+
+LIMIT, HISTORY = timedelta(days=30), timedelta(days=7)
+PEOPLE = "SELECT int(id), format_string('name-%03d', id) AS v FROM range(0, 40, 1, 1)"
+
+
+def day(number):
+    return clock_ahead(timedelta(days=number))
+
+
+def lake_of(site):
+    return site.sites.path(site.host)
+
+
+def manifests(site, table="t"):
+    return [*map(json.loads, {each[ROW_BATCH] for each in site[table].batches()})]
+
+
+def live_bodies(site, table="t"):
+    items = site.lake.items(site.host, f"/sales/{table}").where("not deleted")
+    return {each for (each,) in items.select("hash").collect()}
+
+
+def rows_in_batches(site):
+    """Return the number of versions in the store's batches that are not deletion marks."""
+    stored = bodies(lake_of(site))
+    return sum(len(rows["hash"].drop_null()) for each in live_bodies(site) if (rows := rows_of(stored[each])).num_rows)
+
+
+def start_erasing(first, *others, key="id", query=PEOPLE):
+    first["t"].create(query)
+    first.lake.maintain(history=HISTORY)
+    first.replicate(keys={"t": key}, erase_within=LIMIT)
+    for each in others:
+        each.lake.maintain(history=HISTORY)
+    settle(*others, first)
+    assert all(each["t"].rows() == first["t"].rows() for each in others)
+
+
+def assert_verified(*sites):
+    for each in sites:
+        assert each.replicate(verify=True)["t"].keys() == {"checksum"} and not each.problems, each.problems
+
+
+@pytest.mark.integration
+@pytest.mark.data_loss
+def test_erasure_rewrites_only_the_affected_batches_and_changes_no_table_or_conflict(hosts, low_thresholds):
+    """US deletes a row of EU's first copy, and then excludes the table, whose records that copy stands in for."""
+    eu, us = hosts
+    low_thresholds(BATCH_BYTES=600, MAX_CHANGE_SETS=32, MAX_WIDE_READS=100, BATCHES_PER_KEY=100, MIN_SUPERSEDED=100)
+    start_erasing(eu, us)
+    first_copy = live_bodies(eu)
+    us["t"].sql("DELETE FROM $t WHERE id = 3", "UPDATE $t SET v = 'loser' WHERE id = 5")
+    eu["t"].sql("UPDATE $t SET v = 'winner' WHERE id = 5")
+    eu.replicate(), us.replicate(), eu.replicate()
+    erased, kept, rows = {"name-003", "name-005"}, {"name-004", "name-039", "loser", "winner"}, eu["t"].rows()
+    assert in_bodies(lake_of(us), erased) == erased and len(first_copy) > 2
+
+    with day(4):
+        assert (eu.replicate(), us.replicate(exclude="t"), eu.replicate()) == ({}, {}, {})
+    assert len(first_copy - live_bodies(us)) == 1
+    with day(5):
+        eu.lake.maintain(), us.lake.maintain()
+        assert [in_bodies(lake_of(each), erased | kept) for each in hosts] == [kept, kept]
+        assert us.replicate() == {} and not eu.problems | us.problems
+        assert us.replicate(tables="t", refill=True)["t"]["rows_written"] == 39
+        assert eu["t"].rows() == us["t"].rows() == rows and us["t"].conflicts() == [(5, "loser", "us", False)]
+        assert_verified(eu)
+
+
+@pytest.mark.exhaustive
+def test_limit_needs_a_short_history_at_every_site_and_can_be_ended(hosts, paste, mend):
+    eu, us = hosts
+    eu["t"].create(PEOPLE)
+    with pytest.raises(RefusedError, match="keeps its history for 30d") as refusal:
+        eu.replicate(erase_within=LIMIT)
+    paste(str(refusal.value), "--history 15d")
+    with pytest.raises(RefusedError, match="takes at least 10d"):
+        eu.replicate(erase_within="9d")
+    eu.replicate(erase_within="30d", keys={"t": "id"})
+    us.replicate(exclude="t"), eu.replicate(), us.replicate(exclude="t")
+    assert "overdue" in us.failed_check() and not eu.problems
+    context = us.lake._context
+    [listed] = table_overview.records(context.tables.snapshot(), context.state(), context.resolve_org(None))
+    assert [each["problem"] for each in listed["problems"]] == ["overdue"]
+    mend(us, "t", "keeps its history for 30d")
+    us.replicate(exclude="t")
+    assert not us.problems and not us.failed_check()
+
+    def retention():
+        query = "SELECT value FROM folder_properties WHERE property = 'deleted_item_retention'"
+        return timedelta(seconds=int(eu.lake.sql(query).first()[0]))
+
+    assert retention() == timedelta(hours=12)
+    us.replicate(erase_within=False), eu.lake.maintain(history=timedelta(days=40)), eu.replicate()
+    assert not eu.problems and retention() == timedelta(days=14)
+
+
+@pytest.mark.exhaustive
+def test_erasure_is_overdue_without_maintenance_and_while_a_site_is_gone(hosts):
+    eu, us = hosts
+    start_erasing(eu, us)
+    eu["t"].sql("DELETE FROM $t WHERE id = 3")
+    for number in 1, 4, 8:
+        with day(number):
+            eu.replicate(), us.replicate(), eu.replicate()
+    with day(29):
+        assert (eu.replicate(), eu.problems) == ({}, {})
+    with day(31):
+        eu.replicate()
+        assert "pfspark maintain" in eu.problems["t"] and "overdue" in eu.failed_check()
+        eu.lake.maintain(), us.replicate()
+    with day(38.5):
+        eu.lake.maintain(), us.replicate(), eu.replicate()
+        assert (eu.problems, eu.failed_check()) == ({}, "")
+        eu["t"].sql("DELETE FROM $t WHERE id = 4")
+    for number in 39, 43, 47, 55, 63, 71:
+        with day(number):
+            eu.replicate(), eu.lake.maintain()
+    with day(72):
+        eu.replicate()
+        assert "because us has not received them" in eu.problems["t"] and "overdue" in eu.failed_check()
+
+
+@pytest.mark.exhaustive
+@pytest.mark.data_loss
+@pytest.mark.parametrize("key", ["id", False])
+def test_two_sites_rewrite_the_batches_of_a_silent_one_whose_last_pass_was_killed(spark, tmp_path, monkeypatch, key):
+    """EU has sent the row without recording that. It must not send the row again when it finds its version gone."""
+    with schemas(spark, tmp_path, "eu", "us", "ap") as (eu, us, ap):
+        start_erasing(eu, us, ap, key=key)
+        eu["t"].sql("INSERT INTO $t VALUES (100, 'erased'), (101, 'kept')")
+        with monkeypatch.context() as patch, pytest.raises(Killed):
+            patch.setattr(table_pass, "write", lambda *_: kill())
+            eu.replicate()
+        eu.lake.run(flush=True), us.replicate()
+        us["t"].sql("DELETE FROM $t WHERE id IN (3, 100)")
+        us.replicate(), ap.replicate()
+        with day(4):
+            us.replicate(), ap.replicate()
+        assert rows_in_batches(us) == 42
+        with day(11):
+            us.replicate(rounds=False), ap.replicate(rounds=False)
+            settle(us, ap)
+        assert sorted(each["rewritten_by"] for each in manifests(us) if each["writer"].startswith("eu")) == ["ap", "us"]
+        with day(15):
+            settle(us, ap)
+            assert len([each for each in manifests(us) if each["writer"].startswith("eu")]) == 1 and rows_in_batches(us) == 40
+            settle(eu, us, ap)
+            assert eu["t"].rows() == us["t"].rows() == ap["t"].rows() and len(eu["t"].rows()) == 40
+            assert_verified(eu, us, ap)
+
+
+@pytest.mark.exhaustive
+def test_dropped_column_leaves_a_site_that_excludes_the_table_or_has_forgotten_it(spark, tmp_path, low_thresholds):
+    with schemas(spark, tmp_path, "eu", "us", "ap") as (eu, us, ap):
+        start_erasing(eu, us, ap)
+        us["t"].sql("INSERT INTO $t VALUES (100, 'unseen')"), us.replicate()
+        Syncs(ap.lake).forget(ap.status()["t"]["sync"])
+        eu.rebuild("t", "SELECT int(id) FROM range(40)")
+        eu.replicate(tables="t", reseed=True, rounds=False)
+        values = {"name-007", "unseen"}
+        assert in_bodies(lake_of(us), values) == values
+        for number in 1, 4, 11, 12, 13:
+            with day(number):
+                eu.replicate(), us.replicate(exclude="t"), ap.replicate(exclude="t")
+        with day(14):
+            for each in eu, us, ap:
+                each.lake.maintain()
+                assert in_bodies(lake_of(each), values) == set() and not each.problems
+            us.replicate()
+            assert "replacement" in us.problems["t"] and (100, "unseen") in us["t"].rows()
+
+
+@pytest.mark.exhaustive
+def test_table_without_a_key_leaves_no_value_in_the_descriptions_of_its_batches(hosts, low_thresholds):
+    eu, us = hosts
+    start_erasing(eu, us, key=False, query="SELECT 2882400000 + id AS salary FROM range(0, 40, 1, 1)")
+    eu["t"].sql("DELETE FROM $t WHERE salary = 2882400000")
+    assert (eu.replicate(), us.replicate()) == ({"t": {"deletions_sent": 1}}, {"t": {"rows_removed": 1}})
+    assert in_any_file(lake_of(us), [f"{(1 << 63) + 2882400000:X}", "2882400001"]).keys() == {"2882400001"}
+
+
+@pytest.mark.exhaustive
+def test_maintenance_rewrites_the_files_in_which_deletion_vectors_hide_bodies(hosts, spark):
+    eu, us = hosts
+    content = f"delta.`{lake_of(eu)}/content`"
+    spark.sql(f"ALTER TABLE {content} SET TBLPROPERTIES (delta.enableDeletionVectors = true)")
+    start_erasing(eu, us)
+    eu["t"].sql("DELETE FROM $t WHERE id = 3")
+    for number in 1, 4, 5, 6:
+        with day(number):
+            eu.replicate(), us.replicate(), eu.lake.maintain()
+    stored = spark.read.parquet(*spark.table(content).inputFiles()).select("body").collect()
+    names = {each for (body,) in stored if body for each in rows_of(body)["c1"].to_pylist()}
+    assert "name-004" in names and "name-003" not in names
+
+
+@pytest.mark.exhaustive
+@pytest.mark.parametrize("deleter", ["source", "copy", "copy, with the source gone"])
+def test_batches_of_a_rolling_log_have_at_most_about_twice_its_rows(hosts, deleter):
+    eu, us = hosts
+    eu["t"].create("SELECT id, int(id DIV 10) AS day FROM range(0, 120, 1, 1)")
+    eu.replicate(), us.replicate()
+    writer, other = (eu, us) if deleter == "source" else (us, eu)
+    for number in range(1, 8):
+        with day(number):
+            writer["t"].sql(f"DELETE FROM $t WHERE day < {3 * number}")
+            writer["t"].sql(f"INSERT INTO $t SELECT id, int(id DIV 10) FROM range({90 + 30 * number}, {120 + 30 * number})")
+            writer.replicate()
+            if "gone" not in deleter:
+                other.replicate(direction="receive"), writer.replicate()
+    with day(12):
+        writer.replicate()
+        assert 120 <= rows_in_batches(writer) <= 240
+        settle(eu, us)
+        assert eu["t"].rows() == us["t"].rows() and len(us["t"].rows()) == 120
+        assert_verified(eu, us)
