@@ -23,8 +23,10 @@ HOSTS = ("eu", "us", "ap")
 ERASED = {"name-000003", "name-030004", "name-000005", "added-at-ap", "dropped-7"}
 KEPT = {"name-000006", "name-039999", "overwritten", "kept-at-ap", "other-7"}
 WORKER = """
-import json, os, sys, traceback
+import json, os, select, sys, time, traceback
 from datetime import timedelta
+
+time.sleep = lambda seconds: select.select([], [], [], seconds)  # libfaketime rejects the call that Python uses
 
 from pfspark import Lake
 from pfspark.spark.session import open_session
