@@ -61,12 +61,14 @@ def test_each_refusal_has_a_remedy_that_works(pair, tmp_path):
     b.sql("ALTER TABLE $t ADD CONSTRAINT short CHECK (length(v) < 5)", "UPDATE $t SET v = 'b' WHERE id = 2")
     a.sql("UPDATE $t SET v = 'too long' WHERE id = 1")
     a.send()
-    assert 'the row with the key {"id":1} violates the constraint short' in refusal(b, tmp_path)
+    with pytest.raises(RefusedError, match=re.escape('the row with the key {"id":1} violates the constraint short')):
+        b.sync()
+    assert "violates the constraint short" in refusal(b, tmp_path)
     a.sql("UPDATE $t SET v = 'fits' WHERE id = 1")
     a.send()
-    assert b.send() == {"pulled": 1, "pushed": 1, "known": 8}
+    assert b.send() == {"pushed": 1, "known": 9}
 
-    a.sync()
+    assert a.sync() == {"pushed": 1, "known": 9}
     a.lake.folder_create("A", "/New", ["A", "B"])
     b.sql("ALTER TABLE $t DROP CONSTRAINT short")
     for each in (a, b):

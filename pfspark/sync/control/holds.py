@@ -6,6 +6,7 @@ latest `at`, and a verdict on that list covers no deletion that was held later.
 
 from __future__ import annotations
 
+import dataclasses
 from collections.abc import Mapping
 from datetime import UTC, datetime
 from functools import cached_property
@@ -68,6 +69,11 @@ class Holds:
         self.request, self.has_rejected = request if request and self._directions and not request.is_reset else None, False
         self.is_unknown = is_unknown
         self.unreadable: list[str] = []
+
+    def of_sending(self) -> Holds:
+        """Return the holds for a part of the pass that only sends. Those of the other direction stay as they are."""
+        options = dataclasses.replace(self._options, direction="pull")
+        return Holds(self._store, self._recorder, options, self.request, is_unknown=self.is_unknown)
 
     @property
     def health(self) -> Health:

@@ -10,7 +10,8 @@ be killed at any point:
 4. It checks that commit and confirms the records. If it does not get to that, the next pass looks for the commit in the table's
    history, and confirms the records or discards them.
 
-Only holds, the creation of an empty copy and the completion of an interrupted pass change anything before `_carry_out`.
+Only holds, the creation of an empty copy, the removal of constraints and the completion of an interrupted pass change anything
+before `_carry_out`.
 
 A *pass* is one run of the sync between the user's Delta table and its *folder*, which holds the replicated rows. The *records*
 remember each key's row as it was last synchronized. The *state* is the checkpoint that a pass stores: the table version and the
@@ -24,9 +25,12 @@ approves or rejects it. A *layout* is a table's definition apart from its column
 from __future__ import annotations
 
 import logging
+from collections.abc import Iterator
+from contextlib import contextmanager
 from dataclasses import replace
 from enum import Enum, auto
 
+from pfspark.errors import RefusedError
 from pfspark.model.command_lines import run_sql
 from pfspark.sync.control.options import Options
 from pfspark.sync.table.change_sets import compaction, rewriting
@@ -41,7 +45,7 @@ from pfspark.sync.table.request import Request
 from pfspark.sync.table.rows.packed_rows import PackedRows
 from pfspark.sync.table.state import facts, moves
 from pfspark.sync.table.state.pass_state import State
-from pfspark.sync.table.steps import key_choice, unfit_parts
+from pfspark.sync.table.steps import altering, key_choice, unfit_parts
 from pfspark.sync.table.steps.advice import advise_column_mapping, advise_feed, advise_identity, storage_warning
 from pfspark.sync.table.steps.decisions import Decisions, compare_rows
 from pfspark.sync.table.steps.deletion_limit import Held, Limit, limit_deletions, require_valid_keys
@@ -94,11 +98,19 @@ class Next(Enum):
     RESEED = auto()
 
 
+class _WriteRefusedError(Exception):
+    """The table has refused the changes of other sites, and may have edits of its own to send."""
+
+    def __init__(self, refusal: RefusedError) -> None:
+        self.refusal = refusal
+
+
 def run_pass(request: Request, supervisor: Supervisor, observed: Observation | None = None) -> None:
     """Synchronize the table once, in as many attempts as that takes. `Lake.sync_table` lists the errors.
 
     An attempt is repeated if users change the rows that it is about to write, or if it asks for another one. If other writers
     abort every MERGE, the next attempt only appends. When the attempts are used up, the user gets a notice instead of an error.
+    If the table refuses the write, its own edits are sent before that error is raised.
 
     `observed` is what the caller has just read about both sides, if anything. It saves the first attempt from reading that again.
     """
@@ -118,6 +130,11 @@ def run_pass(request: Request, supervisor: Supervisor, observed: Observation | N
         except OversizedRowError:
             logger.info("Measuring the rows of %s, because one is too large to be sent", request.name.shown)
             request = replace(request, measures_rows=True)
+        except _WriteRefusedError as error:
+            logger.info("Only sending the edits of %s, because it refuses those of other sites", request.name.shown)
+            sending = replace(request, options=replace(request.options, direction="pull"))
+            run_pass(sending, replace(supervisor, holds=supervisor.holds.of_sending()))
+            raise error.refusal from error.refusal.__cause__
         else:
             if following is Next.NOTHING:
                 return
@@ -216,8 +233,8 @@ def _follow(plan: Plan, supervisor: Supervisor) -> Next:
     """Carry out a plan, and return what must follow: nothing, or which kind of further attempt.
 
     If nothing has changed, or the replacement of the table still waits for approval, only the earlier results are reported again.
-    Otherwise this checks for row filters and column masks, creates a missing table if it needs a layout, and synchronizes the
-    rows.
+    Otherwise this checks for row filters and column masks, creates a missing table if it needs a layout, drops the
+    constraints that its source has dropped, and synchronizes the rows.
     """
     observed, log = plan.observed, supervisor.log
     if not has_work(plan, supervisor.holds):
@@ -234,7 +251,26 @@ def _follow(plan: Plan, supervisor: Supervisor) -> Next:
         policies.require_no_policies(observed.request.store.tables.spark, observed.request.name)
     if observed.written_table is None and not observed.request.options.dry_run and _create_with_layout(plan, log):
         return Next.ANOTHER_ATTEMPT
-    return _synchronize_rows(plan, supervisor)
+    if altering.remove_parts(plan):
+        return Next.ANOTHER_ATTEMPT
+    with _sending_if_refused(observed):
+        return _synchronize_rows(plan, supervisor)
+
+
+@contextmanager
+def _sending_if_refused(observed: Observation) -> Iterator[None]:
+    """Turn a refusal into a `_WriteRefusedError` if a pass that only sends can take the place of this one.
+
+    No incoming row is written without the others, so that the table never shows a part of a transaction.
+    """
+    options, table = observed.request.options, observed.table
+    may_have_edits = observed.action is Action.SYNCHRONIZE and table is not None and not table.is_unwritten
+    try:
+        yield
+    except RefusedError as error:
+        if may_have_edits and options.pulls and options.pushes and not options.dry_run:
+            raise _WriteRefusedError(error) from error
+        raise
 
 
 def _create_with_layout(plan: Plan, log: PassLog) -> bool:
@@ -301,7 +337,7 @@ def _synchronize_rows(plan: Plan, supervisor: Supervisor) -> Next:
     if confirmed is None:
         return Next.FOLLOW_UP
     log.counts["known"] = decisions.known_rows + (totals.written if keeps_rows else 0)
-    log.report(standing_notices(plan, state))
+    log.report(standing_notices(plan, confirmed))
     log.facts = log.facts and facts.facts_after(plan, confirmed, log.facts)
     return Next.NOTHING
 
@@ -338,6 +374,8 @@ def _carry_out(
     supervisor.renew()
     if confirmed.pending_layout:
         confirmed = finish_layout(observed, confirmed)
+    if plan.alteration:
+        confirmed = altering.add_parts(plan, confirmed, log)
     if plan.obsolete_sets:
         rewriting.delete_sets(observed.request.store, observed.listing, plan.obsolete_sets)
         log.has_edits = True

@@ -188,12 +188,8 @@ class Listing:
 
     @property
     def layout(self) -> Layout | None:
-        """The partitioning, properties and constraints for a new copy of the table, or None if no change set announces any.
-
-        If several writers have announced a layout, the sort order makes all sites choose the same one.
-        """
-        announced = [each for each in self.complete if each.layout]
-        latest = max(announced, key=lambda each: (generations.order_of(each.generation), each.writer, each.number), default=None)
+        """The partitioning, properties and constraints for a new copy of the table, or None if no change set announces any."""
+        latest = latest_announcement(self.complete)
         return latest.layout if latest else None
 
     def batches_of(self, manifests: Iterable[Manifest]) -> Relation:
@@ -229,6 +225,19 @@ class Listing:
         state = lookup.state.restricted(Relation.of([replica], "org string, folder string"))
         gaps = lookup.where(lookup.evaluator.run(store_state.gaps(state)), **replica)
         return lookup.values(lookup.evaluator.run(change_sets.stores_with_lost_changes(gaps.node)), "store")
+
+
+def latest_announcement(manifests: Iterable[Manifest]) -> Manifest | None:
+    """Return the change set whose layout counts, or None if none has a layout.
+
+    If several stores have announced one, all sites choose the same store, as the order of the writers' labels has it.
+    """
+    last = {each.writer: each for each in sorted(manifests, key=lambda each: each.number) if each.layout}
+    return max(
+        last.values(),
+        key=lambda each: (generations.order_of(each.generation), f"{each.store}~", each.commit.micros, each.writer),
+        default=None,
+    )
 
 
 def _choose_this_table(commands: Commands) -> str:

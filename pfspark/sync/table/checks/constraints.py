@@ -37,13 +37,18 @@ class Constraint(NamedTuple):
         description: How messages name it.
         condition: SQL that is true for a row that satisfies it.
         removal: The clause of ALTER TABLE that drops it, if there is one.
-        part: Its key in `Layout.parts`, if it is a CHECK constraint or a generated column.
+        part: Its key in `Layout.parts`, if it comes from a layout.
     """
 
     description: str
     condition: str
     removal: str | None = None
     part: str | None = None
+
+    @property
+    def has_expression(self) -> bool:
+        """Whether it is a CHECK constraint or a generated column."""
+        return self.part is not None and not self.part.startswith("is_required ")
 
 
 class Violation(NamedTuple):
@@ -87,6 +92,12 @@ def of_layout(layout: Layout) -> Iterator[Constraint]:
             yield Constraint(f"the constraint {name} ({sql})", sql, f"DROP CONSTRAINT {identifier(name)}", part)
 
 
+def of_required_columns(layout: Layout) -> Iterator[Constraint]:
+    """Yield the NOT NULL constraints of a layout."""
+    for name in (name for name, each in layout.columns.items() if each.is_required):
+        yield Constraint(f"the constraint {name} NOT NULL", f"{column(name)} IS NOT NULL", part=f"is_required {name}")
+
+
 def violations(constraints: Sequence[Constraint], rows: DataFrame, schema: T.StructType, key: Sequence[str]) -> list[Violation]:
     """Return the constraints that some of the rows violate, in the session of these rows. If none does, that takes one query."""
     if not constraints:
@@ -104,7 +115,7 @@ def violations(constraints: Sequence[Constraint], rows: DataFrame, schema: T.Str
         depends_on_session = expressions.may_depend_on_session(constraints[0].condition, schema)
     if len(constraints) > 1:
         return [found for each in constraints for found in violations([each], rows, schema, key)]
-    cause = _describe_session(rows.sparkSession) if depends_on_session and constraints[0].part else None
+    cause = _describe_session(rows.sparkSession) if depends_on_session and constraints[0].has_expression else None
     return [Violation(constraints[0], finding, cause)]
 
 
@@ -126,6 +137,11 @@ def _describe_session(spark: SparkSession) -> str:
         f"pfspark evaluates it in the time zone {zone} and {'in' if is_ansi else 'without'} ANSI mode, and the rows may have "
         "been written with other settings"
     )
+
+
+def describe_unfit(violation: Violation) -> str:
+    """Return the description of an expression that is left out because of its `session_cause`."""
+    return f"an expression that the replicated rows do not satisfy here: {violation.finding}. {violation.session_cause}"
 
 
 def require_no_hidden_nulls(table: UserTable, rows: DataFrame, schema: T.StructType, key: Sequence[str]) -> None:

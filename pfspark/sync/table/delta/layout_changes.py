@@ -30,12 +30,21 @@ logger = logging.getLogger(__name__)
 COLUMN_DEFAULTS = {"delta.feature.allowColumnDefaults": "supported"}
 
 
-class _Change(NamedTuple):
-    """The `clauses` of ALTER TABLE that give a table the part of a layout which `subject` describes."""
+class LayoutChange(NamedTuple):
+    """The `clauses` of ALTER TABLE that change one of the `Layout.parts`. `subject` describes their result."""
 
+    part: str
     subject: str
     clauses: Sequence[str]
     fallback: Sequence[str] = ()
+
+
+class Omission(NamedTuple):
+    """A change that has failed. Its `description` has the cause and a remedy, unless the table `has_stand_in` for the `part`."""
+
+    part: str
+    description: str
+    has_stand_in: bool = False
 
 
 @contextmanager
@@ -50,8 +59,8 @@ def without_restrictions(table: UserTable, current: Layout, wanted: Layout) -> I
         RefusedError: If a removal is refused, and the write fails.
     """
     kept = {name: value for name, value in wanted.properties.items() if name != APPEND_ONLY or not table.is_append_only}
-    changes = [*_removals(table, current, wanted.model_copy(update={"properties": kept}))]
-    refused = _make(table, changes)
+    changes = [*removals(table, current, wanted.model_copy(update={"properties": kept}))]
+    refused = [each.description for each in make_changes(table, changes)]
     altered = read_table(table.spark, table.name) if changes else table
     if (altered.detail.id, altered.schema) != (table.detail.id, table.schema):
         raise TableChangedError
@@ -76,8 +85,13 @@ def apply_layout(table: UserTable, wanted: Layout, schema: StructType) -> list[s
         TableChangedError: If a user has changed the table's definition meanwhile.
     """
     current = read_layout(table)
-    changes = [*_removals(table, current, wanted), *_additions(table, current, wanted), *_moves(table, wanted, schema)]
-    return [*_make(table, changes), *_impossible(table, current, wanted)]
+    omissions = [*change_layout(table, current, wanted), *make_changes(table, [*_moves(table, wanted, schema)])]
+    return [*(each.description for each in omissions), *_impossible(table, current, wanted)]
+
+
+def change_layout(table: UserTable, current: Layout, wanted: Layout) -> list[Omission]:
+    """Change the parts in which two layouts differ, and return the changes that have failed."""
+    return make_changes(table, [*removals(table, current, wanted), *_additions(table, current, wanted)])
 
 
 def clustering_clause(layout: Layout, schema: StructType) -> str:
@@ -90,7 +104,7 @@ def clustering_clause(layout: Layout, schema: StructType) -> str:
     return f"CLUSTER BY ({', '.join(names)})" if layout.clustering_columns else "CLUSTER BY NONE"
 
 
-def _removals(table: UserTable, current: Layout, wanted: Layout) -> Iterator[_Change]:
+def removals(table: UserTable, current: Layout, wanted: Layout) -> Iterator[LayoutChange]:
     """Yield the changes that drop the properties, constraints and defaults that `wanted` lacks.
 
     A property or a CHECK constraint whose value differs is dropped too, and `_additions` then sets the new one.
@@ -103,44 +117,48 @@ def _removals(table: UserTable, current: Layout, wanted: Layout) -> Iterator[_Ch
             if is_constraint(name)
             else f"UNSET TBLPROPERTIES ({literal(name)})"
         )
-        yield _Change(f"the removal of {name}", [clause])
+        yield LayoutChange(f"property {name}", f"the removal of {name}", [clause])
     for field in table.declared_schema:
         here, there, altering = current.of_column(field.name), wanted.of_column(field.name), f"ALTER COLUMN {column(field.name)}"
         if here.is_required and not there.is_required:
             # A column that is required but nullable has a CHECK constraint in place of NOT NULL.
             clause = f"DROP CONSTRAINT {not_null_check(field.name)}" if field.nullable else f"{altering} DROP NOT NULL"
-            yield _Change(f"the removal of NOT NULL from {field.name}", [clause])
+            yield LayoutChange(f"is_required {field.name.lower()}", f"the removal of NOT NULL from {field.name}", [clause])
         if here.default and not there.default:
-            yield _Change(f"the removal of the default of {field.name}", [f"{altering} DROP DEFAULT"])
+            clause = f"{altering} DROP DEFAULT"
+            yield LayoutChange(f"default {field.name.lower()}", f"the removal of the default of {field.name}", [clause])
 
 
-def _additions(table: UserTable, current: Layout, wanted: Layout) -> Iterator[_Change]:
+def _additions(table: UserTable, current: Layout, wanted: Layout) -> Iterator[LayoutChange]:
     """Yield the changes that set the properties, constraints, comments, clustering and defaults that differ in `wanted`."""
     for name, value in sorted(wanted.properties.items()):  # in this order, UniForm follows the properties that it needs
         if current.properties.get(name) == value or (name == COLUMN_MAPPING and table.has_column_mapping):
             continue
         if is_constraint(name):
             constraint = name[len(CONSTRAINT_PREFIX) :]
-            yield _Change(f"the constraint {constraint}", [f"ADD CONSTRAINT {column(constraint)} CHECK ({value})"])
+            clause = f"ADD CONSTRAINT {column(constraint)} CHECK ({value})"
+            yield LayoutChange(f"property {name}", f"the constraint {constraint}", [clause])
         else:
-            yield _Change(f"the property {name}", [f"SET {table_properties({name: value})}"])
+            yield LayoutChange(f"property {name}", f"the property {name}", [f"SET {table_properties({name: value})}"])
     if (current.comment or "") != (wanted.comment or ""):
-        yield _Change("its comment", [f"SET {table_properties({'comment': wanted.comment or ''})}"])
+        yield LayoutChange("comment", "its comment", [f"SET {table_properties({'comment': wanted.comment or ''})}"])
     if current.parts().get("arrangement") != wanted.parts().get("arrangement") and not wanted.partition_columns:
-        yield _Change("its clustering", [clustering_clause(wanted, table.schema)])
+        yield LayoutChange("arrangement", "its clustering", [clustering_clause(wanted, table.schema)])
     for field in table.declared_schema:
         here, there, name = current.of_column(field.name), wanted.of_column(field.name), column(field.name)
         if (here.comment or "") != (there.comment or ""):
-            yield _Change(f"the comment of {field.name}", [f"ALTER COLUMN {name} COMMENT {literal(there.comment or '')}"])
+            clause = f"ALTER COLUMN {name} COMMENT {literal(there.comment or '')}"
+            yield LayoutChange(f"comment {field.name.lower()}", f"the comment of {field.name}", [clause])
         if there.default and here.default != there.default:
             clauses = f"SET {table_properties(COLUMN_DEFAULTS)}", f"ALTER COLUMN {name} SET DEFAULT {there.default}"
-            yield _Change(f"the default of {field.name}", clauses)
+            yield LayoutChange(f"default {field.name.lower()}", f"the default of {field.name}", clauses)
         if there.is_required and not here.is_required:  # open-source Delta sets NOT NULL only in a statement that writes no rows
             check = f"ADD CONSTRAINT {not_null_check(field.name)} CHECK ({name} IS NOT NULL)"
-            yield _Change(f"NOT NULL on {field.name}", [f"ALTER COLUMN {name} SET NOT NULL"], fallback=[check])
+            clause = f"ALTER COLUMN {name} SET NOT NULL"
+            yield LayoutChange(f"is_required {field.name.lower()}", f"NOT NULL on {field.name}", [clause], fallback=[check])
 
 
-def _moves(table: UserTable, wanted: Layout, schema: StructType) -> Iterator[_Change]:
+def _moves(table: UserTable, wanted: Layout, schema: StructType) -> Iterator[LayoutChange]:
     """Yield the changes that reorder the table's columns as in `schema`, with the VOID columns where `wanted` has them."""
     names = [each for each in wanted.column_names(schema) if each in table.declared_schema.names]
     present = [each for each in table.declared_schema.names if each in names]
@@ -148,7 +166,7 @@ def _moves(table: UserTable, wanted: Layout, schema: StructType) -> Iterator[_Ch
         if present[index] != name:
             present.insert(index, present.pop(present.index(name)))
             position = f"AFTER {column(names[index - 1])}" if index else "FIRST"
-            yield _Change(f"the position of {name}", [f"ALTER COLUMN {column(name)} {position}"])
+            yield LayoutChange(f"position {name.lower()}", f"the position of {name}", [f"ALTER COLUMN {column(name)} {position}"])
 
 
 def _impossible(table: UserTable, current: Layout, wanted: Layout) -> Iterator[str]:
@@ -161,8 +179,8 @@ def _impossible(table: UserTable, current: Layout, wanted: Layout) -> Iterator[s
             yield f"the expression of the generated column {name} (Delta sets one only when it creates a table)"
 
 
-def _make(table: UserTable, changes: Sequence[_Change]) -> list[str]:
-    """Make some changes, and return a description of each that has failed, with the cause and a remedy."""
+def make_changes(table: UserTable, changes: Sequence[LayoutChange]) -> list[Omission]:
+    """Make some changes, and return those that have failed."""
 
     def statements(clauses: Sequence[str]) -> list[str]:
         return [f"ALTER TABLE {table.name.sql} {each}" for each in clauses]
@@ -172,11 +190,10 @@ def _make(table: UserTable, changes: Sequence[_Change]) -> list[str]:
         if (cause := first_failure(table.spark, *statements(each.clauses))) is None:
             continue
         if each.fallback and first_failure(table.spark, *statements(each.fallback)) is None:
-            omitted.append(f"{each.subject} (a CHECK constraint enforces it instead)")
+            omitted.append(Omission(each.part, f"{each.subject} (a CHECK constraint enforces it instead)", has_stand_in=True))
         else:
-            omitted.append(
-                f"{each.subject} ({cause}). {schema_changes.manual_remedy(*statements(each.fallback or each.clauses))}"
-            )
+            remedy = schema_changes.manual_remedy(*statements(each.fallback or each.clauses))
+            omitted.append(Omission(each.part, f"{each.subject} ({cause}). {remedy}"))
     return omitted
 
 

@@ -106,6 +106,10 @@ class Layout(BaseModel, frozen=True):
         """Return a short hash of each of the `parts`, by which a later pass sees whether a user has changed it."""
         return {name: digest(value)[:8] for name, value in self.parts().items()}
 
+    def followed(self) -> Layout:
+        """Return the parts that follow an ALTER statement at the source: comments, constraints and defaults."""
+        return self.without([part for part in self.parts() if not is_followed(part)])
+
     def has_digests(self, digests: Mapping[str, str]) -> bool:
         """Return whether these are its `digests`, apart from those of properties that only an earlier release has copied."""
         named = ((part, *part.partition(" ")[::2]) for part in digests)
@@ -142,6 +146,12 @@ def _is_portable(name: str) -> bool:
     return name == KEY_PROPERTY or is_constraint(name) or name in _COPIED_PROPERTIES
 
 
+def is_followed(part: str) -> bool:
+    """Return whether one of the `Layout.parts` is `Layout.followed`."""
+    kind, _, name = part.partition(" ")
+    return is_constraint(name) if kind == "property" else kind in ("comment", "is_required", "default")
+
+
 def is_constraint(name: str) -> bool:
     """Return whether a table property is a CHECK constraint. Delta ignores the letter case of its name."""
     return name.lower().startswith(CONSTRAINT_PREFIX)
@@ -153,7 +163,7 @@ def read_layout(table: UserTable) -> Layout:
     logged, detail, declared = log_files.column_metadata(table), table.detail, table.declared_schema
     of_columns = {
         field.name.lower(): ColumnLayout(
-            comment=field.metadata.get("comment"),
+            comment=field.metadata.get("comment") or None,  # a statement removes a comment by making it empty
             is_required=not field.nullable or CONSTRAINT_PREFIX + not_null_check(field.name) in detail.properties or None,
             default=field.metadata.get(_DEFAULT_EXPRESSION),
             generated=(logged or {}).get(field.name, {}).get(log_files.GENERATION_EXPRESSION),
@@ -166,7 +176,7 @@ def read_layout(table: UserTable) -> Layout:
         partition_columns=tuple(detail.partition_columns),
         clustering_columns=tuple(detail.clustering_columns),
         clusters_automatically=detail.clusters_automatically,
-        comment=detail.comment,
+        comment=detail.comment or None,
         properties={name: value for name, value in detail.properties.items() if not name.startswith(stand_ins)},
         columns={name: each for name, each in of_columns.items() if each != ColumnLayout()},
         void_columns={each.name: index for index, each in enumerate(declared) if isinstance(each.dataType, NullType)},
@@ -208,7 +218,7 @@ def trusted(layout: Layout, schema: StructType) -> tuple[Layout, list[str]]:
 
 
 def merged(current: Layout, inherited: Mapping[str, str], source: Layout, schema: StructType) -> Layout:
-    """Return the layout that a table gets when it is replaced with another site's.
+    """Return the layout that a table gets when it is replaced with another site's, or follows its ALTER statements.
 
     Args:
         current: The table's layout now.

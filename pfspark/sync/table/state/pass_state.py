@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import json
 import time
+from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any, Self
 
@@ -95,7 +96,10 @@ class TablePosition:
         stamp: The `local_files.commit_stamp` of that version.
         written: The version that has the `marker`, unless an earlier release has written it.
         padded_columns: Its `UserTable.padded_columns`, unless an earlier release has left the state.
-        inherited: The `Layout.digests` of the replicated table when this one got its definition, if they are known.
+        inherited: The `Layout.digests` of what it has got from the replicated table, if they are known.
+        altering: The digests that the sync is giving some parts of its layout. That of a part to remove is empty.
+        is_copy: Whether it has its definition from the replicated table, or None until a pass needs to know.
+        has_unsent_layout: Whether it may have a layout that it has yet to announce, or None if no pass has compared them.
         pending_layout: The layout that ALTER statements must still give it after a replacement.
         has_hidden_edits: Whether it may have edits that no later commit shows, so that the next pass must compare all rows.
         unsent_rebuild: A rebuild or an overwrite that waits. Later passes may no longer find its commit among the new ones.
@@ -111,6 +115,9 @@ class TablePosition:
     written: int | None = None
     padded_columns: dict[str, str] | None = None
     inherited: dict[str, str] | None = None
+    altering: dict[str, str] = field(default_factory=dict)
+    is_copy: bool | None = None
+    has_unsent_layout: bool | None = None
     pending_layout: Layout | None = None
     has_hidden_edits: bool = False
     unsent_rebuild: UnsentRebuild | None = None
@@ -152,6 +159,23 @@ class TablePosition:
     def awaiting_layout(self, layout: Layout | None) -> Self:
         """Return this position with the layout that ALTER statements must still give the table, if any."""
         return replace(self, pending_layout=layout)
+
+    def about_to_alter(self, inherited: Mapping[str, str], changes: Mapping[str, str]) -> Self:
+        """Return this position with the note that the sync is about to give some parts of the layout these digests."""
+        return replace(self, inherited={**inherited}, altering={**changes})
+
+    def inherited_by(self, current: Layout) -> dict[str, str] | None:
+        """Return `inherited`, updated with the changes in `altering` that the table's `current` layout shows to be made."""
+        if self.inherited is None:
+            return None
+        present = current.digests()
+        made = {part for part, value in self.altering.items() if present.get(part) in (None, value)}
+        kept = {part: value for part, value in self.inherited.items() if part not in made}
+        return kept | {part: present[part] for part in made if part in present}
+
+    def with_unsent_layout(self) -> Self:
+        """Return this position with the note that a commit before it may have changed the layout."""
+        return replace(self, has_unsent_layout=True)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -213,6 +237,7 @@ class PassSummary:
         is_feed_advised: Whether the user was told that a change feed would be faster.
         known: The number of rows that both sides have.
         notices: What the pass has left out.
+        layout_notices: The changes of the source's layout that the table has refused.
     """
 
     options: str = ""
@@ -223,6 +248,7 @@ class PassSummary:
     is_feed_advised: bool = False
     known: int = 0
     notices: list[Notice] = field(default_factory=list)
+    layout_notices: list[Notice] = field(default_factory=list)
 
     def has_hold(self, direction: Wait) -> bool:
         """Return whether deletions are held in a direction, according to the last pass that has looked at them."""
@@ -337,6 +363,10 @@ class State(TablePosition, FolderPosition, PassSummary):
     def with_layout_finished(self) -> State:
         """Return the state that follows the ALTER statements of its `pending_layout`, which have changed the properties."""
         return replace(self._next(), pending_layout=None, detail=None)
+
+    def with_source_followed(self, inherited: dict[str, str], notices: list[Notice]) -> State:
+        """Return the state that follows the statements for the parts in `altering`. `notices` describe those that have failed."""
+        return replace(self._next(), inherited=inherited, altering={}, layout_notices=notices, detail=None)
 
     def after_unrecorded_reseed(self, table: UserTable, sent: Manifest) -> State:
         """Return this state moved to the version of a table that a reseed has `sent`, although it could not store its state."""

@@ -53,12 +53,14 @@ def confirm(
     rows. `keys` narrows the rows that are read for the check, and must accept all written keys.
     """
     # The properties were read before the write, unless it has created or replaced the table.
-    others = (each for each in table.history.after((intended.commit or write.commit).version) if each != write)
+    others = [each for each in table.history.after((intended.commit or write.commit).version) if each != write]
     detail = table.detail if all(each.keeps_metadata for each in others) else None
     # Under WriteSerializable, the default on Databricks, an overwrite keeps the rows that are appended while it runs.
     has_hidden_edits = intended.commit is None and bool(_concurrent_edits(table, intended, write))
     state = intended.confirmed(write.commit, detail=detail, has_hidden_edits=has_hidden_edits)
     state = state.at_commit(table, _described_commit(table, intended, write))
+    if any(each.may_change_layout for each in others):  # the next pass will not find it among the new commits
+        state = state.with_unsent_layout()
     if (altered := _altered_records(table, records, intended, write, keys, commands)) is None:
         return Confirmation(state, None)
     return Confirmation(state.with_altered_rows(_tally(records, intended, altered)), altered)

@@ -52,6 +52,9 @@ def next_state(plan: Plan, decisions: Decisions, held: Held, notices: Sequence[N
         marker=last.marker if last else None,
         padded_columns=table.padded_columns if table else None,
         inherited=_inherited(plan),
+        altering=last.altering if last else {},
+        is_copy=plan.is_copy,
+        has_unsent_layout=plan.unsent_layout != plan.new_layout if table else None,
         columns=(table.schema if table else plan.columns.schema).jsonValue(),
         key=plan.columns.key,
         writer=plan.writer.label,
@@ -73,6 +76,8 @@ def next_state(plan: Plan, decisions: Decisions, held: Held, notices: Sequence[N
         known=decisions.known_rows + totals.shown_edits + totals.written,
         notices=[*notices],
     )
+    if plan.alteration:
+        state = state.about_to_alter(plan.alteration.inherited, plan.alteration.changes)
     # Many records written at once, or those of a large first copy, are left out of later merges of the stored records.
     is_base = totals.updated_records >= BASE_RECORDS or decisions.shared
     return state.with_only(totals.updated_records, state.tally, state.base_step) if is_base else state
@@ -100,7 +105,7 @@ def _inherited(plan: Plan) -> dict[str, str] | None:
     """Return a digest of each part of the layout that the replicated table had when this table joined its generation.
 
     A later replacement uses them to tell the settings that came from the source from those that local users have made. They are
-    computed once and then carried from state to state. The result is None while the layout is unknown.
+    carried from state to state, and change only if the table follows an ALTER. They are None while the layout is unknown.
     """
     last, listing = plan.observed.state, plan.observed.listing
     if last and last.inherited is not None:

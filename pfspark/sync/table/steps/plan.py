@@ -34,6 +34,9 @@ from pfspark.sync.table.life import Action
 from pfspark.sync.table.rows import columns
 from pfspark.sync.table.rows.columns import Difference
 from pfspark.sync.table.rows.keyless import NewKeys
+from pfspark.sync.table.state.pass_state import State
+from pfspark.sync.table.steps import layout_source
+from pfspark.sync.table.steps.layout_source import Alteration
 from pfspark.sync.table.steps.observation import Observation
 from pfspark.sync.table.steps.situation import Classification, Writer
 
@@ -161,21 +164,47 @@ class Plan:
         return NewKeys(self.writer.label, self.writer.number)
 
     @cached_property
-    def new_layout(self) -> Layout | None:
-        """The layout to send to the other sites, or None if none is due. This may read the table's log.
-
-        Only one site supplies the layout: the one that first filled the folder, or has reseeded it. It sends the layout once, and
-        again whenever it has changed.
-        """
+    def unsent_layout(self) -> Layout | None:
+        """The table's layout, if it is the source and the folder lacks that. This may read the table's log."""
         observed = self.observed
-        if not (observed.table and observed.request.options.pulls):
+        if observed.table is None:
             return None
-        if announced := [each.layout for each in self.writer.change_sets if each.layout]:
-            is_due = any(each.may_change_layout for each in observed.new_commits)
-        else:
-            is_due = self.starts_generation or len(observed.listing.sets) == len(self.writer.change_sets)
-        layout = read_layout(observed.table) if is_due else None
-        return None if [layout] == announced[-1:] else layout
+        has_announced = any(each.layout for each in self.writer.change_sets)
+        if not has_announced and (self.starts_generation or len(observed.listing.sets) == len(self.writer.change_sets)):
+            return read_layout(observed.table) if observed.request.options.pulls else None
+        announced = layout_source.last_own_announcement(observed, self.writer)
+        if not (announced and (self.situation is Situation.RESEND or layout_source.may_have_unsent_layout(observed))):
+            return None
+        return None if (layout := read_layout(observed.table)) == announced.layout else layout
+
+    @property
+    def new_layout(self) -> Layout | None:
+        """The layout that this pass sends to the other sites, or None if none is due."""
+        return self.unsent_layout if self.observed.request.options.pulls else None
+
+    @cached_property
+    def layout_to_follow(self) -> Layout | None:
+        """The source's layout, if the pass may write the table, and that may have yet to follow it."""
+        return layout_source.layout_to_follow(self.observed, self.writer) if self.pushes else None
+
+    @cached_property
+    def is_copy(self) -> bool | None:
+        """Whether the table has its definition from the source, or None as long as that does not matter."""
+        table, state = self.observed.table, self.observed.state
+        if self.observed.outdated_table:
+            return self.observed.action is not Action.ADOPT
+        if state and state.is_copy is not None:
+            return state.is_copy
+        return is_created_by_sync(table) if table and self.layout_to_follow else None
+
+    @cached_property
+    def alteration(self) -> Alteration | None:
+        """How the table follows the ALTER statements of its source, or None if there is nothing to follow."""
+        table = self.observed.table
+        if not (table and self.layout_to_follow and self.is_copy):
+            return None
+        inherited = layout_source.inherited_digests(self.observed, current := read_layout(table))
+        return layout_source.plan_alteration(current, self.layout_to_follow, inherited, self.columns.schema)
 
     @property
     def obsolete_sets(self) -> list[Manifest]:
@@ -206,7 +235,7 @@ def make_plan(observed: Observation, classified: Classification) -> Plan:
 def has_work(plan: Plan, holds: Holds) -> bool:
     """Return whether the pass must compare rows or write anything. Otherwise the results of the last pass still hold.
 
-    This reads no rows. A routine pass has work if the table, the folder or the columns have changed, if other options may release
+    This reads no rows. A routine pass has work if the table, the folder or a definition has changed, if other options may release
     waiting keys, or if held changes need attention. It also has work if the large first copy from which records are derived has
     been replaced in the folder.
     """
@@ -223,7 +252,7 @@ def has_work(plan: Plan, holds: Holds) -> bool:
     has_table_changed = observed.user_commits or not (is_as_recorded and has_few_commits and observed.shows_all_edits)
     # `searched_sets` is the digest of the folder in which the last pass failed to find the values of some rows, if it did.
     has_folder_changed = plan.incoming or plan.obsolete_sets or state.searched_sets not in ("", observed.listing.digest)
-    have_columns_changed = plan.must_announce or (plan.pushes and plan.columns.missing)
+    has_definition_changed = plan.must_announce or (plan.pushes and plan.columns.missing) or _is_layout_due(plan, state)
     may_release_keys = any(state.tally.waiting.values()) and state.options != plan.options_digest
     holds_whole_table = any(each.subject for each in holds.current.values())  # such a hold is obsolete if there is a plan
     have_holds_changed = (
@@ -232,8 +261,15 @@ def has_work(plan: Plan, holds: Holds) -> bool:
     # The records keep the batches of their base in the lake, with any rows that users have deleted since.
     is_base_replaced = state.base and not any(map(state.base.is_described_by, observed.listing.complete))
     return any(
-        (has_table_changed, has_folder_changed, have_columns_changed, may_release_keys, have_holds_changed, is_base_replaced)
+        (has_table_changed, has_folder_changed, has_definition_changed, may_release_keys, have_holds_changed, is_base_replaced)
     )
+
+
+def _is_layout_due(plan: Plan, state: State) -> bool:
+    """Return whether an earlier pass has left a layout to announce or to follow. What the table has refused is not due again."""
+    observed = plan.observed
+    may_announce = observed.request.options.pulls and layout_source.last_own_announcement(observed, plan.writer)
+    return bool((state.has_unsent_layout and may_announce) or (plan.layout_to_follow and not state.layout_notices))
 
 
 def _is_announcement_stale(observed: Observation) -> bool:

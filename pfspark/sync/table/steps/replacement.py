@@ -106,7 +106,7 @@ def plan_replacement(observed: Observation, decisions: Decisions) -> Replacement
     if observed.action is Action.ADOPT:
         return Replacement(table, current, current, [], comparison, keeps_rows=True)
     source, omitted = layouts.trusted(observed.listing.layout or current, schema)
-    wanted = _interrupted_layout(observed) or layouts.merged(current, _inherited(observed, table), source, schema)
+    wanted = _interrupted_layout(observed) or layouts.merged(current, _inherited(observed, table, current), source, schema)
     # A refill also repairs what the hashes cannot show.
     is_equal = observed.action is Action.REPLACE and comparison is not None and comparison.is_equal
     keeps_rows = is_equal and overwriting.has_shape(current, table.schema, wanted, schema)
@@ -124,7 +124,7 @@ def _is_inherited_append_only(observed: Observation, table: UserTable, current: 
     Only then may the sync lift it to replace the rows.
     """
     part = f"property {APPEND_ONLY}"
-    return current.digests()[part] in (_inherited(observed, table).get(part), source.digests().get(part))
+    return current.digests()[part] in (_inherited(observed, table, current).get(part), source.digests().get(part))
 
 
 def _interrupted_layout(observed: Observation) -> Layout | None:
@@ -137,7 +137,7 @@ def _interrupted_layout(observed: Observation) -> Layout | None:
     return abandoned.pending_layout if abandoned and abandoned.generation == observed.listing.generation else None
 
 
-def _inherited(observed: Observation, table: UserTable) -> dict[str, str]:
+def _inherited(observed: Observation, table: UserTable, current: Layout) -> dict[str, str]:
     """Return a digest of each part of the layout that the table once got from the source, by the name of the part.
 
     A part that differs from its digest was changed by a local user. A table that users have rebuilt has inherited nothing. If the
@@ -146,8 +146,8 @@ def _inherited(observed: Observation, table: UserTable) -> dict[str, str]:
     state = observed.former_state
     if state and _is_redefined(observed, table):
         return {}
-    if state and state.inherited is not None:
-        return state.inherited
+    if state and (inherited := state.inherited_by(current)) is not None:
+        return inherited
     return next((each.former_layout for each in observed.listing.complete if each.former_layout is not None), {})
 
 

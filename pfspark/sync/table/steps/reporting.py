@@ -70,6 +70,7 @@ def standing_notices(plan: Plan, state: State | None) -> Iterator[Notice]:
         yield from _edits_of_receiver(plan.observed, state)
     yield from _folder_notices(plan)
     yield from state.notices if state else ()
+    yield from state.layout_notices if state and plan.pushes else ()
 
 
 def _edits_of_receiver(observed: Observation, state: State) -> Iterator[Notice]:

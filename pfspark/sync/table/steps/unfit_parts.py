@@ -15,7 +15,7 @@ from pfspark.model.command_lines import run_sql
 from pfspark.spark.data.relation import Relation
 from pfspark.sync.table.change_sets.batches import open_batches
 from pfspark.sync.table.checks import constraints
-from pfspark.sync.table.checks.constraints import Constraint, Violation
+from pfspark.sync.table.checks.constraints import Constraint, Violation, describe_unfit
 from pfspark.sync.table.delta import layouts, overwriting, schema_changes
 from pfspark.sync.table.delta.layouts import Layout
 from pfspark.sync.table.delta.user_table import UserTable
@@ -38,7 +38,7 @@ def layout_for_copy(plan: Plan, source: Layout) -> tuple[Layout, list[str]]:
     reader = open_batches(plan.observed.listing, plan.incoming, plan.columns.schema)
     versions = Relation(lambda _spark: reader.with_values().where("hash IS NOT NULL"), estimated_rows=reader.count)
     unfit = _unfit_expressions(plan, generated, plan.observed.lookup.evaluator.sized_dataframe(versions))
-    return layout.without([each.constraint.part for each in unfit]), [*omitted, *map(_describe, unfit)]
+    return layout.without([each.constraint.part for each in unfit]), [*omitted, *map(describe_unfit, unfit)]
 
 
 def fit_replacement(plan: Plan, decisions: Decisions, composed: PackedRows | None, replacement: Replacement) -> Replacement:
@@ -52,7 +52,10 @@ def fit_replacement(plan: Plan, decisions: Decisions, composed: PackedRows | Non
     kept = [each for each in constraints.of_layout(wanted) if each in constraints.of_layout(current)]
     removable = [each for each in kept if each in of_source or (request.options.refill and each.removal is None)]
     unfit = _unfit_expressions(plan, removable, _new_rows(readable_decisions(decisions), composed)) if removable else []
-    wanted, omitted = wanted.without([each.constraint.part for each in unfit]), [*replacement.omitted, *map(_describe, unfit)]
+    wanted, omitted = (
+        wanted.without([each.constraint.part for each in unfit]),
+        [*replacement.omitted, *map(describe_unfit, unfit)],
+    )
     keeps_shape = overwriting.has_shape(current, table.schema, wanted, plan.columns.schema)
     if wanted.partition_columns and not (keeps_shape or overwriting.can_partition(table)):
         remedy = f"To get it, drop this table when its edits are sent, and then {request.commands.repeat('--refill')}"
@@ -77,9 +80,9 @@ def enforce_constraints(plan: Plan, decisions: Decisions, composed: PackedRows |
         return False
     remedy = f"Its rows replicate all the same. To see what it has, {run_sql(f'DESCRIBE DETAIL {table.name.sql}')}"
     for each in found:
-        failure = f"refuses the rows of other sites, and must do without {_describe(each)}. That has failed"
+        failure = f"refuses the rows of other sites, and must do without {describe_unfit(each)}. That has failed"
         schema_changes.alter(table, [f"ALTER TABLE {table.name.sql} {each.constraint.removal}"], failure)
-        log.report([(f"it goes on without {_describe(each)}. {remedy}", 1)])
+        log.report([(f"it goes on without {describe_unfit(each)}. {remedy}", 1)])
     return bool(found)
 
 
@@ -98,8 +101,3 @@ def _unfit_expressions(plan: Plan, candidates: Iterable[Constraint], rows: DataF
     """Return the violations that the settings of this session may cause."""
     found = constraints.violations([*candidates], rows, plan.columns.schema, plan.columns.key)
     return [each for each in found if each.session_cause]
-
-
-def _describe(violation: Violation) -> str:
-    """Return the description of an expression that is left out, with the cause."""
-    return f"an expression that the replicated rows do not satisfy here: {violation.finding}. {violation.session_cause}"

@@ -141,16 +141,26 @@ def finish_layout(observed: Observation, state: State) -> State:
     another table has taken the name meanwhile.
     """
     assert state.pending_layout is not None
+    table = read_written_table(observed, state)
+    for each in layout_changes.apply_layout(table, state.pending_layout, state.table_schema):
+        advise_omission(table.name, each)
+    return store_altered(observed, state.with_layout_finished())
+
+
+def read_written_table(observed: Observation, state: State) -> UserTable:
+    """Open the table that a `state` describes again. Raise TableChangedError if another table has taken its name."""
     table = read_table(observed.request.store.tables.spark, observed.request.name)
     if table.detail.id != state.table_id:
         raise TableChangedError
-    for each in layout_changes.apply_layout(table, state.pending_layout, state.table_schema):
-        advise_omission(table.name, each)
-    altered = read_table(table.spark, table.name)
+    return table
+
+
+def store_altered(observed: Observation, state: State) -> State:
+    """Store and return the `state` that follows ALTER statements, moved past them if the next pass need not examine them."""
+    altered = read_table(observed.request.store.tables.spark, observed.request.name)
+    altered = altered.with_history_from(state.commit.version) if state.commit else altered
     altered.sync_to_disk()
-    finished = state.with_layout_finished()
-    if _has_only_new_layout(altered, state):  # the next pass then need not examine the ALTER statements
-        finished = finished.at_latest_commit(altered)
+    finished = state.at_latest_commit(altered) if _has_only_new_layout(altered, state) else state
     observed.records.append(finished)
     return finished
 
@@ -160,7 +170,8 @@ def _has_only_new_layout(table: UserTable, state: State) -> bool:
     if not (state.commit and table.detail.id == state.table_id and table.history.has_exactly(state.commit)):
         return False
     commits = table.history.after(state.commit.version)
-    if any(each.changes_rows or each.operation.startswith("CHANGE COLUMN") for each in commits):  # a type can change the padding
+    may_have_retyped = any(each.operation.startswith("CHANGE COLUMN") for each in commits)
+    if any(each.changes_rows for each in commits) or (may_have_retyped and table.padded_columns != state.padded_columns):
         return False
     return table.schema == state.table_schema  # a user may have added a column, which the next pass must announce
 
