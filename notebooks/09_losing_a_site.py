@@ -82,7 +82,7 @@ for host, lake in lakes.items():
 
 
 def cycle(*hosts: str) -> None:
-    """Advance the clock by 15 minutes, the profile's backfill timeout, and run a round at each host."""
+    """Advance the clock by 15 minutes and run a round at each host."""
     global now
     now += timedelta(minutes=15)
     for host in hosts:
@@ -139,8 +139,8 @@ surviving
 # MAGIC %md
 # MAGIC ## Rejoin
 # MAGIC
-# MAGIC An empty lake takes Redmond's place. It backfills the hierarchy and then the items, and waits for the backfill timeout
-# MAGIC before each request.
+# MAGIC An empty lake takes Redmond's place. It backfills the hierarchy and then the items. In the `modern` profile, a new
+# MAGIC replica does not wait for the backfill timeout.
 
 # COMMAND ----------
 

@@ -23,7 +23,7 @@ STORES = {"redmond": "PFS1", "paris": "PFS2", "tokyo": "PFS3"}
 """The store of each host."""
 START = datetime(2026, 1, 6, 9, tzinfo=UTC)
 STEP = timedelta(minutes=15)
-"""The time between rounds. It equals the profile's backfill timeout, so that no round only waits."""
+"""The time between rounds."""
 MAX_STEPS = 20
 """The limit for the rebuild, which needs fewer than half as many."""
 ORGANIZATION = f"""\
@@ -152,8 +152,8 @@ class _Walkthrough:
         self._narrator.chapter(
             "4. Rebuild Redmond",
             "An empty lake rejoins under the same name, as with `pfspark init --rejoin`. Redmond and Paris then take turns. PFS1 "
-            "backfills the hierarchy and then the email. Each time, it asks what its peers hold, detects the gap, and waits "
-            "for the backfill timeout of 15 minutes. Status messages are not shown.",
+            "backfills the hierarchy. It then asks what its peers hold of the email, and requests that at once. Status messages "
+            "are not shown.",
         )
         self._create("redmond", rejoin=True)
         for _ in range(MAX_STEPS):

@@ -152,6 +152,9 @@ class Options(ConfigModel):
     )
     backfill_timeouts_remote: Timeouts = Field(description="Backfill timeouts when all sources are in other sites (R91)")
     delete_pending_timeout: Wait = Field(description="Initial backfill timeout when a delete-pending replica has the changes")
+    catch_up: Literal["after_timeout", "at_once"] = Field(
+        description="When a new or restored replica requests the changes that the answers to its status request reveal"
+    )
     responders_list_change: Responders = Field(
         description="Stores that must answer a status request after a replica list change or first start (R130, R131)"
     )
@@ -238,6 +241,7 @@ class Policy(Options):
             "backfill_local_s": [_seconds(each) for each in self.backfill_timeouts_local],
             "backfill_remote_s": [_seconds(each) for each in self.backfill_timeouts_remote],
             "delete_pending_timeout_s": _seconds(self.delete_pending_timeout),
+            "catch_up": self.catch_up,
             "answer_when": self.answer_when,
             "responders_list_change": self.responders_list_change,
             "responders_restore": self.responders_restore,

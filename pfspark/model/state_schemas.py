@@ -29,6 +29,7 @@ full_match_first | boolean | whether a source with all missing changes outranks 
 backfill_local_s | array<bigint> | timeouts of the first request, first retry and later retries (R91)
 backfill_remote_s | array<bigint> | the same timeouts if no store in the site has the changes
 delete_pending_timeout_s | bigint | timeout of the first request if a delete-pending replica has the changes
+catch_up | string | after_timeout or at_once
 answer_when | string | has_more or always
 responders_list_change | string | all, three_and_oldest or three (R120, R130)
 responders_restore | string | the same, after a restore or at start-up (R132)

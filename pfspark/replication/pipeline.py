@@ -51,7 +51,7 @@ def build_round(inputs: RoundInputs, clock: DataFrame) -> RoundOutputs:
     edits = ingest_item_edits(inputs, merged, inbox, lifecycle, hierarchy_edits, replica_updates)
     dirty = select_dirty_replicas(tasks, merged, inbox, edits)
     dirty_state = compare_cnsets(inputs, inbox, lifecycle, edits, dirty)
-    gaps = request_backfill(inputs, delivery, dirty_state, edits, clock)
+    gaps = request_backfill(inputs, delivery, tasks, inbox, dirty_state, edits, clock)
     cycle = plan_send_cycle(
         dirty_state,
         folder_properties=dirty_state.folder_properties,

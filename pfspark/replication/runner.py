@@ -231,6 +231,12 @@ class Runner:
         """Return whether a readable peer has ever had a folder."""
         return any(each.snapshot and not each.snapshot.is_unwritten("hierarchy") for each in self._peers(self.last_head(), org))
 
+    def unreachable_stores(self, org: str) -> list[str]:
+        """Return the stores of the hosts that cannot be read, or whose messages are refused."""
+        head = self.last_head()
+        failing = (each for each in self._peers(head, org) if each.error and not each.is_postponed)
+        return [store for each in failing for store in head.hosts[org].stores_of(each.host)]
+
     def _peers(self, head: Head, org: str) -> list[Peer]:
         with self.lock:
             return [each for each in self.exchange.peers(head) if each.org == org]

@@ -8,7 +8,7 @@ from pyspark.sql import Column, DataFrame
 from pyspark.sql import functions as F
 
 from pfspark import cnset
-from pfspark.model.constants import LIVE, BackfillStep, Listing
+from pfspark.model.constants import LIVE, BackfillStep, Listing, ReplicaStatus
 from pfspark.model.keys import REPLICA_KEY, REPLICA_ORIGIN_KEY, REPLICA_RANGE_KEY
 from pfspark.rules.suspension import is_suspended_content
 from pfspark.rules.timeouts import TIMEOUTS, timeout
@@ -162,6 +162,42 @@ def with_due_time(gaps: DataFrame, *, clock: DataFrame) -> DataFrame:
 def due_now(gaps: DataFrame) -> DataFrame:
     """Return the gaps whose timeout has expired (R94), unless they are suspended."""
     return gaps.where((F.col("due") <= F.col("now")) & ~is_suspended())
+
+
+@rule("keys", adds="peer string", needs=("gaps", "inquiries", "current"))
+def answering_peers(
+    gaps: DataFrame, *, inquiries: DataFrame, current: DataFrame, replicas: DataFrame, clock: DataFrame
+) -> DataFrame:
+    """Return the peers that a replica with `gaps` asks at once, because they answer its status request in this round.
+
+    A timeout waits for changes that may be in flight. Those that a new or restored replica lacks were sent before it existed, so
+    under `catch_up = at_once` it does not wait. It asks only a peer that answers: another one may be known from relayed status
+    alone, and be unreachable.
+
+    `inquiries` are the open status requests before this round, and `current` the messages that it has accepted.
+    """
+    senders = current.select("org", F.col("recipient").alias("store"), "folder", F.col("store").alias("peer"))
+    active = replicas.where(F.col("standing") == ReplicaStatus.ACTIVE).select(*REPLICA_KEY)
+    return (
+        inquiries.select(*REPLICA_KEY, "peer")
+        .join(clock.where("catch_up = 'at_once'").select("org"), "org", "left_semi")
+        .join(senders, [*REPLICA_KEY, "peer"], "left_semi")
+        .join(active, list(REPLICA_KEY), "left_semi")
+        .join(gaps.select(*REPLICA_KEY), list(REPLICA_KEY), "left_semi")
+    )
+
+
+@rule("timed_gaps", needs=("gaps", "peers"))
+def due_early(gaps: DataFrame, *, peers: DataFrame) -> DataFrame:
+    """Return the gaps that still wait for their first request, at the replicas that have `answering_peers`."""
+    waiting = gaps.where((F.col("attempt") == 0) & (F.col("due") > F.col("now")))
+    return waiting.join(peers.select(*REPLICA_KEY), list(REPLICA_KEY), "left_semi")
+
+
+@rule("source_ranges", needs=("source_ranges", "peers"), inline=True)
+def reported_by(source_ranges: DataFrame, *, peers: DataFrame) -> DataFrame:
+    """Return the ranges that some `peers` of each replica have reported."""
+    return source_ranges.join(peers, [*REPLICA_KEY, "peer"], "left_semi").select(*source_ranges.columns)
 
 
 def is_suspended() -> Column:

@@ -9,7 +9,7 @@ from pyspark.sql import Column, DataFrame
 from pyspark.sql import functions as F
 
 from pfspark import cnset
-from pfspark.model.constants import LIVE, Entry, Flag, Listing, MessageType, ReplicaStatus
+from pfspark.model.constants import HIERARCHY, LIVE, Entry, Flag, Listing, MessageType, ReplicaStatus
 from pfspark.model.keys import MESSAGE_KEY, REPLICA_KEY, REPLICA_ORIGIN_KEY
 from pfspark.rules import sites
 from pfspark.rules.timeouts import MAX_STATUS_RETRIES, TIMEOUTS, timeout
@@ -41,6 +41,28 @@ def requests_to_answer(requests: DataFrame, *, statuses: DataFrame) -> DataFrame
             F.array_contains("flags", str(Flag.DELETE_PENDING)).alias("is_delete_pending"),
         )
     )
+
+
+@rule("status_requests", filters=True)
+def about_hierarchy(requests: DataFrame) -> DataFrame:
+    """Return the status requests for the hierarchy, which a store sends when it is new, restored or restarted (R131-R134)."""
+    return requests.where(F.col("folder") == HIERARCHY)
+
+
+@rule(amends="backfill_requests", needs=("requests",))
+def with_implied_backfill(
+    backfill_requests: DataFrame, *, requests: DataFrame, advertised: DataFrame, reports: DataFrame, clock: DataFrame
+) -> DataFrame:
+    """Under `catch_up = at_once`, let each of the status `requests` also ask for the changes that its sender has not reported.
+
+    This saves a round trip, but every responder sends the same changes. It is therefore used only for the hierarchy, which has
+    no bodies, and without which a new store cannot ask for anything else.
+    """
+    requesters = requests.join(clock.where("catch_up = 'at_once'").select("org"), "org", "left_semi")
+    lacking = _unreported(advertised, reports=reports, peers=requesters.select(*INQUIRY_KEY).distinct())
+    asks = F.array_sort(F.collect_list(F.struct("origin", "cn_min", "cn_max"))).alias("asks")
+    implied = lacking.groupBy("org", F.col("store").alias("recipient"), "folder", "peer").agg(asks)
+    return backfill_requests.unionByName(implied.withColumnRenamed("peer", "store"), allowMissingColumns=True)
 
 
 @rule("status_replies")

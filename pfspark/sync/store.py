@@ -98,13 +98,13 @@ class TableFolder(NamedTuple):
 
     Attributes:
         folder: The same folder, or None if the store has no replica of it.
-        is_own: Whether this store has created it.
+        creator: The store that has created it.
         superseded: The IDs of later folders with the same path that this store has created before it knew this one.
     """
 
     store: Store
     folder: Folder | None
-    is_own: bool
+    creator: str
     superseded: Sequence[str]
 
 
@@ -114,8 +114,8 @@ class Site(AnyStore, Protocol):
     def table_folders(self) -> dict[str, TableFolder]:
         """Return the folder of each table by the table's name in lower case. Of several, all sites choose the oldest."""
 
-    def is_hierarchy_behind(self) -> bool:
-        """Return whether another site may have folders that this store does not know yet."""
+    def may_be_first(self) -> bool:
+        """Return whether this is a host that has not rejoined, and no host that it can read has ever had a folder."""
 
     def add_folders(self, names: Collection[str], unreplicated: Collection[str]) -> None:
         """Create folders for tables, with a replica at every store, and give this store a replica of the `unreplicated` ones."""

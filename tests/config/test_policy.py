@@ -36,6 +36,7 @@ EXPECTED_VALUES = {
     "backfill_timeouts_local": ((6 * HOUR, 12 * HOUR, 24 * HOUR),) * 3 + ((HOUR / 12, HOUR / 4, HOUR),),
     "backfill_timeouts_remote": ((12 * HOUR, 24 * HOUR, 48 * HOUR),) * 3 + ((HOUR / 4, HOUR, 4 * HOUR),),
     "delete_pending_timeout": (HOUR / 12,) * 4,
+    "catch_up": ("after_timeout",) * 3 + ("at_once",),
     "responders_list_change": ("three_and_oldest", "all", "all", "all"),
     "responders_restore": ("three_and_oldest", "three", "three", "all"),
     "answer_when": ("has_more", "has_more", "has_more", "always"),

@@ -51,6 +51,7 @@ def test_old_copy_waits_for_the_backfill_and_brings_nothing_back(spark, tmp_path
         (a / "deleted").unlink()
         (a / "old").rename(a / "new")
         put(a, {"edited": "later"})
+        lake.set_options({"catch_up": "after_timeout"})  # or the flush would complete the backfill
         lake.store("B", "S")
         lake.folder_rename("A", "/Shared/before", "after")
         sync(lake, a, delete=True)

@@ -28,6 +28,8 @@ Backfill:
 - If a delete-pending replica has a range, only the first timeout is shortened (to 5 minutes after the gap was detected).
 - A source becomes unavailable when the first retry timeout of any request to it, in any folder, expires without a message from
   it.
+- Under `catch_up = at_once`, an active replica requests the numbers that it has never requested from the peers that answer its
+  status request in that round. A status request for the hierarchy also requests all that its sender has not reported.
 - Full match and amount are computed over the whole open backfill array, but only the ranges that are due are requested.
 
 Status:
@@ -249,6 +251,7 @@ class Replica:
     array: dict[Number, BackfillEntry] = field(default_factory=dict)
     responder_rule: str = ""  # the responders option of a status request that is waiting to be sent
     status_requests: dict[str, PendingStatusRequest] = field(default_factory=dict)
+    awaited: frozenset[str] = frozenset()  # the keys of `status_requests` at the start of the round
     pending_since: datetime | None = None
     responses: dict[str, tuple[str, Numbers, datetime]] = field(default_factory=dict)
     status_due: datetime | None = None
@@ -422,7 +425,7 @@ class Simulation:
         for contact in (contact for server in self.servers.values() for contact in server.contacts.values()):
             contact.last_requested_before = contact.last_requested
         for replica in (replica for server in self.servers.values() for replica in server.replicas.values()):
-            replica.status_before = replica.status
+            replica.status_before, replica.awaited = replica.status, frozenset(replica.status_requests)
         self.deliver()
         running = [server for server in self.servers.values() if not server.down]
         before_sending = (
@@ -775,12 +778,22 @@ class Simulation:
             missing = self.missing(server, folder)
             offers = {name: replica.available_from(name) & missing for name in self.peers(server, folder)}
             due = frozenset(number for number in missing if self._due(server, folder, number, offers) <= self.now)
-            if not due:
-                continue
-            for source, asks in self._assign_sources(server, missing, due, offers).items():
+            shares = self._assign_sources(server, missing, due, offers) if due else {}
+            if answered := {name: offers[name] for name in offers if self._is_asked_at_once(server, folder, name)}:
+                early = frozenset(number for number in missing - due if replica.array[number].attempt == 0)
+                for source, asks in self._assign_sources(server, missing, early, answered).items():
+                    shares[source] = shares.get(source, NONE) | asks
+            for source, asks in shares.items():
                 delete_pending = folder != HIERARCHY and server.tree[folder].listing[source] == Listing.REMOVED
                 if delete_pending or folder == HIERARCHY or not self.suspended:
                     self._send_request(server, folder, source, asks, offers)
+
+    def _is_asked_at_once(self, server: Server, folder: str, name: str) -> bool:
+        """Return whether a peer answers a status request now, and the policy does not wait for the timeout after that."""
+        replica = server.replicas[folder]
+        answers = any(message.folder == folder and message.label == replica.current_label(name) for message in server.inbox)
+        is_awaited = replica.status == ReplicaStatus.ACTIVE and name in replica.awaited
+        return self.policy.catch_up == "at_once" and is_awaited and answers
 
     def _due(self, server: Server, folder: str, number: Number, offers: Mapping[str, Numbers]) -> datetime:
         """Return when a number is next requested. This is recomputed in every round."""
@@ -876,6 +889,11 @@ class Simulation:
             if message.type == MessageType.BACKFILL_REQUEST:
                 key = message.folder, message.label
                 asks[key] = asks.get(key, NONE) | message.asks
+            is_responder = message.type == MessageType.STATUS_REQUEST and server.name in message.responders
+            if is_responder and message.folder == HIERARCHY and self.policy.catch_up == "at_once":
+                key, replica = (HIERARCHY, message.label), server.replicas[HIERARCHY]
+                if lacking := replica.advertised - replica.reported_by(message.sender)[0]:
+                    asks[key] = asks.get(key, NONE) | lacking
         answers: dict[tuple[str, str], set[Flag]] = {}
         for (folder, requester), requested in asks.items():
             replica, (peer, _) = server.replicas.get(folder), split_label(requester)

@@ -15,7 +15,7 @@ from pfspark import cli
 from pfspark.errors import RefusedError, UsageError
 from pfspark.lake.syncs import Syncs
 from pfspark.model.command_lines import split_remedies
-from pfspark.query.state.readiness import Lag
+from pfspark.query.state.readiness import Lag, Wait
 from pfspark.sync.control.options import Options
 from pfspark.sync.table import table_pass
 from pfspark.sync.table.delta import table_writes
@@ -165,7 +165,7 @@ def test_tables_that_get_no_pass(hosts, mend, paste, caplog, tmp_path):
     assert [bool(paste(each).out) for each in warnings(caplog)] == [True] * 3
     assert "letter case" in paste(warnings(caplog)[0]).err
     us.replicate()
-    mend(us, "first", "waits for the rows of the site"), mend(us, "other", "does not match the replicated table", "--refill")
+    mend(us, "first", "waits for the rows of site eu"), mend(us, "other", "does not match the replicated table", "--refill")
     mend(eu, "first", "no key column 'missing'"), mend(eu, "declared", "no key column 'number'")
     eu.drop("Twice"), eu["new"].create(letters("a")), eu["tmp_secret"].create(letters("a"))
     mend(eu, "twice", "letter case")
@@ -255,7 +255,8 @@ def test_sites_that_have_not_caught_up_wait(spark, tmp_path, mend, monkeypatch):
 
         eu["impatient"].create(numbered(0, 2), KEYED), us["impatient"].create(numbered(1, 3), KEYED), eu.replicate()
         with monkeypatch.context() as patch:
-            patch.setattr(obstacles, "lags", lambda _lookup, _org, _store, folders, _: dict.fromkeys(folders, Lag.UNHEARD))
+            unheard = Wait(Lag.UNHEARD, ("eu",))
+            patch.setattr(obstacles, "waits", lambda _lookup, _org, _store, folders, _: dict.fromkeys(folders, unheard))
             us.replicate(), mend(us, "impatient", "the first pass waits")
         assert_equal_without_problems(eu, us)
 

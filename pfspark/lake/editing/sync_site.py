@@ -33,7 +33,6 @@ from pfspark.query.folders import folder_refs
 from pfspark.query.folders.related_folders import RelatedFolders
 from pfspark.query.folders.store_view import StoreView
 from pfspark.query.lookup import Lookup
-from pfspark.query.state.readiness import Lag, lags
 from pfspark.sync.store import Site, TableFolder
 from pfspark.sync.table.change_sets.listing import open_folders
 
@@ -78,8 +77,8 @@ class _LakeSite(LakeAccess):
             name: TableFolder(
                 LakeStore(self._context, self.org, self.name, first, paths[first], root_names[first], is_rolled_back),
                 opened.get(first),
-                self._has_created(first),
-                [each for each in later if self._has_created(each) and len(view.descendants(each)) == 1],
+                self._creator(first),
+                [each for each in later if self._creator(each) == self.name and len(view.descendants(each)) == 1],
             )
             for name, (first, *later) in chosen.items()
         }
@@ -104,15 +103,12 @@ class _LakeSite(LakeAccess):
         times = {row["object"]: row["made_at"] for row in lookup.records(created)}
         return sorted(folders, key=lambda each: (times.get(each, MAX_TIME), each))
 
-    def _has_created(self, folder: str) -> bool:
-        return folder.startswith("@") or cntext.split_label(folder.rpartition(":")[0])[0] == self.name
+    def _creator(self, folder: str) -> str:
+        return self.name if folder.startswith("@") else cntext.split_label(folder.rpartition(":")[0])[0]
 
-    def is_hierarchy_behind(self) -> bool:
-        lag = lags(self.current(), self.org, self.name, [HIERARCHY], self.runner.settled_stores).get(HIERARCHY)
+    def may_be_first(self) -> bool:
         hosts = self._context.hosts(self.org)
-        if lag is Lag.UNHEARD and hosts and not (hosts.rejoined or self.runner.has_peer_with_folders(self.org)):
-            return False  # the first site must not wait for those that have yet to start
-        return lag is not None
+        return hosts is not None and not (hosts.rejoined or self.runner.has_peer_with_folders(self.org))
 
     def add_folders(self, names: Collection[str], unreplicated: Collection[str]) -> None:
         batch, listed = start_batch(self._context, self.org, self.name), self._listed_everywhere()

@@ -5,8 +5,10 @@ A store that lacks a deletion would take the copy's entry for a new one, and bri
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable
 from enum import StrEnum
+from typing import NamedTuple
 
 from pyspark.sql import DataFrame
 from pyspark.sql import functions as F
@@ -17,7 +19,7 @@ from pfspark.model.keys import REPLICA_KEY, REPLICA_ORIGIN_KEY, STORE_KEY
 from pfspark.query.folders.folder_refs import stores_of
 from pfspark.query.lookup import Lookup
 from pfspark.query.state import store_state
-from pfspark.rules import status
+from pfspark.rules import source_ranking, status
 from pfspark.rules.dataframe_ops import in_folders
 from pfspark.spark.data.relation import Relation
 from pfspark.spark.graph.dag import rule
@@ -36,10 +38,34 @@ class Lag(StrEnum):
         return f"{store} {self} {subject}"
 
 
+class Wait(NamedTuple):
+    """Why a replica has not caught up, and the sorted `stores` that have not answered or that can fill its gaps."""
+
+    lag: Lag
+    stores: tuple[str, ...]
+
+    @property
+    def sites(self) -> str:
+        """The stores as the messages about tables name them, such as "site eu or us"."""
+        return f"site {' or '.join(self.stores)}"
+
+    @property
+    def predicate(self) -> str:
+        """The rest of a sentence whose subject waits."""
+        return f"waits for {'an answer' if self.lag is Lag.UNHEARD else 'earlier changes'} from {self.sites}"
+
+
 def lags(
     lookup: Lookup, org: str, store: str, folders: Collection[str], settled_stores: Callable[[str, int], Iterable[str]]
 ) -> dict[str, Lag]:
-    """Return the `Lag` of each of the `folders` in which a store has not caught up. They may include the hierarchy.
+    """Return only the `Lag` of each of the `waits`."""
+    return {folder: each.lag for folder, each in waits(lookup, org, store, folders, settled_stores).items()}
+
+
+def waits(
+    lookup: Lookup, org: str, store: str, folders: Collection[str], settled_stores: Callable[[str, int], Iterable[str]]
+) -> dict[str, Wait]:
+    """Return the `Wait` of each of the `folders` in which a store has not caught up. They may include the hierarchy.
 
     `settled_stores` is `Runner.settled_stores`. It reads the peers, so it is called only if a peer has sent nothing.
     """
@@ -55,7 +81,8 @@ def lags(
     awaited = _awaited_peers(
         wanted.node, lists=store_state.replica_lists(state), founders=founders, replicas=replicas, stores=state.node("stores")
     )
-    found = evaluator.run_all({"awaited": awaited, "gaps": _with_open_gaps(store_state.gaps(state), wanted=wanted.node)})
+    sources = _sources(in_folders(state.node("backfill_array"), wanted.node), reported=store_state.reported_ranges(state))
+    found = evaluator.run_all({"awaited": awaited, "sources": sources})
     receipts = lookup.history(
         "receipts", *REPLICA_KEY, "sender", "reason", "at",
         org=org, store=store, type=[*MessageType], folder=lookup.values(found["awaited"], "folder"),
@@ -65,13 +92,20 @@ def lags(
     if lookup.snapshot and not peers.is_empty:
         settled = Relation.of(({"peer": each} for each in settled_stores(org, lookup.snapshot.row.round)), "peer string")
         peers = evaluator.run(_except_silent_peers(peers.node, settled=settled.node, agenda=state.node("agenda")))
-    causes = {Lag.UNHEARD: peers, Lag.BACKFILLING: found["gaps"]}
-    return {folder: lag for lag, rows in causes.items() for folder in lookup.values(rows, "folder")}
+    return _by_folder(lookup, Lag.UNHEARD, peers) | _by_folder(lookup, Lag.BACKFILLING, found["sources"])
 
 
-@rule("keys")
-def _with_open_gaps(gaps: DataFrame, *, wanted: DataFrame) -> DataFrame:
-    return in_folders(gaps.where("not lost"), wanted).select(*REPLICA_KEY).distinct()
+def _by_folder(lookup: Lookup, lag: Lag, peers: Relation) -> dict[str, Wait]:
+    stores = defaultdict[str, set[str]](set)
+    for row in lookup.evaluator.records(peers, ["folder", "peer"]):
+        stores[row["folder"]].add(row["peer"])
+    return {folder: Wait(lag, tuple(sorted(each))) for folder, each in stores.items()}
+
+
+@rule("keys", adds="peer string")
+def _sources(gaps: DataFrame, *, reported: DataFrame) -> DataFrame:
+    """Return the peers that can fill any part of a replica's gaps. A gap that none of them has is lost, and is not awaited."""
+    return cnset.meet(gaps, source_ranking.offered_ranges(reported), REPLICA_ORIGIN_KEY).select(*_PEER).distinct()
 
 
 @rule("keys", adds="peer string, creator string")

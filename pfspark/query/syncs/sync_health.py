@@ -170,6 +170,7 @@ class Health(BaseModel, frozen=True):
         sweeps: What a schema's sync has done to remove superseded rows from the lake.
         moved_from: The IDs that a schema's sync had before the schema was moved, while tables still have records there.
         is_uncreated: Whether a schema's sync has tried to create its tables, but has never found the schema.
+        awaited: The tables of a schema with which the site may not have caught up, and `*` if it may not know all tables.
         row_at: The `at` of its row, which increases even if the system clock is set back.
     """
 
@@ -193,6 +194,7 @@ class Health(BaseModel, frozen=True):
     sweeps: Sweeps | None = None
     moved_from: list[str] = []
     is_uncreated: bool = False
+    awaited: list[str] = []
     row_at: datetime | None = None
 
     def as_part_of(self, parent: Health | None) -> Health:

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 
 from pyspark.sql import DataFrame
 
-from pfspark.model.constants import CHANGE_MESSAGE_TYPES, Entry
+from pfspark.model.constants import CHANGE_MESSAGE_TYPES, Entry, TaskKind
 from pfspark.model.round_data import Hierarchy, RoundInputs
 from pfspark.replication.phases.updates import merge_hierarchy, replace_rows
 from pfspark.rules import agenda, hierarchy, items, receiving, source_ranking, state, transport
@@ -22,13 +22,15 @@ class Tasks:
     """All tasks, whether due or not."""
     due: DataFrame
     """The tasks that are due."""
+    inquiries: DataFrame
+    """The status requests that have not been answered."""
 
 
 @phase
 def select_tasks(inputs: RoundInputs, clock: DataFrame) -> Tasks:
     """Select the scheduled tasks of stores that are up."""
     tasks = agenda.runnable(inputs.agenda, conditions=inputs.conditions)
-    return Tasks(agenda=tasks, due=agenda.due(tasks, clock=clock))
+    return Tasks(agenda=tasks, due=agenda.due(tasks, clock=clock), inquiries=agenda.of_kind(tasks, kind=TaskKind.INQUIRE))
 
 
 @dataclass(frozen=True, kw_only=True)

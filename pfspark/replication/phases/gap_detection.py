@@ -3,15 +3,16 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
+from functools import partial
 
 from pyspark.sql import DataFrame
 
 from pfspark.model.round_data import RoundInputs
-from pfspark.replication.phases.delivery import Delivery
+from pfspark.replication.phases.delivery import Delivery, Inbox, Tasks
 from pfspark.replication.phases.ingestion import Edits
 from pfspark.replication.phases.state_update import DirtyState
 from pfspark.rules import backfill, source_ranking
-from pfspark.rules.dataframe_ops import in_folders
+from pfspark.rules.dataframe_ops import in_folders, union_all
 from pfspark.spark.graph.dag import phase
 
 
@@ -30,14 +31,27 @@ class Gaps:
 
 
 @phase
-def request_backfill(inputs: RoundInputs, delivery: Delivery, dirty_state: DirtyState, edits: Edits, clock: DataFrame) -> Gaps:
-    """Enter new gaps in the backfill array, and request each due gap from its best source."""
+def request_backfill(
+    inputs: RoundInputs, delivery: Delivery, tasks: Tasks, inbox: Inbox, dirty_state: DirtyState, edits: Edits, clock: DataFrame
+) -> Gaps:
+    """Enter new gaps in the backfill array, and request each due gap from its best source.
+
+    If the policy says so, a replica whose status request is answered requests its gaps before they are due.
+    """
     detected, timed_gaps = detect_gaps(dirty_state.coverage, replicas=edits.replicas, clock=clock)
-    chosen = choose_sources(
-        backfill.due_now(timed_gaps),
-        gaps=timed_gaps, source_ranges=dirty_state.source_ranges, contacts=delivery.contacts, stores=inputs.stores,
-        links=inputs.links, clock=clock,
-    )  # fmt: skip
+    answering = backfill.answering_peers(
+        timed_gaps, inquiries=tasks.inquiries, current=inbox.current, replicas=edits.replicas, clock=clock
+    )
+    choose = partial(
+        choose_sources, gaps=timed_gaps, contacts=delivery.contacts, stores=inputs.stores, links=inputs.links, clock=clock
+    )
+    chosen = union_all(
+        choose(backfill.due_now(timed_gaps), source_ranges=dirty_state.source_ranges),
+        choose(
+            backfill.due_early(timed_gaps, peers=answering),
+            source_ranges=backfill.reported_by(dirty_state.source_ranges, peers=answering),
+        ),
+    )
     requests = backfill.with_retry_time(backfill.unless_suspended(chosen, lists=dirty_state.lists, clock=clock), clock=clock)
     events = backfill.events(detected, requested=requests, clock=clock)
     return Gaps(

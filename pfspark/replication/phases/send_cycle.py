@@ -78,9 +78,14 @@ def answer_requests(
         status.answerable(receiving.of_types(inbox.current, types=(message_type,)), replicas=edits.with_departing)
         for message_type in (MessageType.BACKFILL_REQUEST, MessageType.STATUS_REQUEST)
     )
-    content = backfill.respond(requests, applied=dirty_state.applied, empty=dirty_state.empty)
+    to_answer = status.requests_to_answer(status_requests, statuses=inputs.in_flight_statuses)
+    all_requests = status.with_implied_backfill(
+        requests, requests=status.about_hierarchy(to_answer), advertised=cycle.advertised_before, reports=dirty_state.reported,
+        clock=clock,
+    )  # fmt: skip
+    content = backfill.respond(all_requests, applied=dirty_state.applied, empty=dirty_state.empty)
     status_replies = status.replies(
-        status.requests_to_answer(status_requests, statuses=inputs.in_flight_statuses),
+        to_answer,
         advertised=cycle.advertised_before,
         applied=dirty_state.applied,
         reports=dirty_state.reported,

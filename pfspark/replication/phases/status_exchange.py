@@ -45,7 +45,7 @@ def request_status(
 ) -> StatusRequests:
     """Request status when a store's own replica list entry changes, and repeat requests that got no answer."""
     started = status.new_requests(edits.transitions, tasks=agenda.of_kind(tasks.due, kind=TaskKind.ASK), clock=clock)
-    open_inquiries = in_folders(agenda.of_kind(tasks.agenda, kind=TaskKind.INQUIRE), dirty)
+    open_inquiries = in_folders(tasks.inquiries, dirty)
     responders = source_ranking.responders(
         status.with_responder_choice(started, replicas=edits.with_departing),
         holders=status.holders(dirty_state.lists),

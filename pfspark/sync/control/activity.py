@@ -1,18 +1,46 @@
-"""The log of what a pass has changed, at level INFO."""
+"""The log of what a pass has changed, and of work that takes long, at level INFO."""
 
 from __future__ import annotations
 
 import logging
+import threading
+import time
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from contextvars import copy_context
+from datetime import timedelta
 from enum import StrEnum
 
-from pfspark.model.units import counted
+from pfspark.model.units import counted, show_duration
 
 logger = logging.getLogger("pfspark.sync.activity")  # users configure it by this name
 
 MAX_LINES = 100
 """The number of changes that a pass names. Steps that would exceed it are summarized, except for their conflicts."""
+PROGRESS_INTERVAL_S = 30.0
+"""The time between two lines about work that is still running."""
+
+
+@contextmanager
+def logging_progress(work: str) -> Iterator[None]:
+    """Log at intervals that the block is still running. A first copy can take hours, most of them within single Spark jobs."""
+    if not logger.isEnabledFor(logging.INFO):
+        yield
+        return
+    began, has_ended = time.monotonic(), threading.Event()
+
+    def log_until_ended() -> None:
+        while not has_ended.wait(PROGRESS_INTERVAL_S):
+            logger.info("Still %s after %s.", work, show_duration(timedelta(seconds=round(time.monotonic() - began))))
+
+    thread = threading.Thread(target=copy_context().run, args=[log_until_ended], name="pfspark-activity", daemon=True)
+    thread.start()
+    try:
+        yield
+    finally:
+        has_ended.set()
+        thread.join()
 
 
 class Event(StrEnum):

@@ -99,9 +99,10 @@ class Rounds:
         is_unchanged, self._polled_version = version is not None and version == self._polled_version, None
         count, began = 0, time.monotonic()
         try:
-            for result in self._runner.flush() if flush else self._runner.poll(is_unchanged=is_unchanged):
-                count += 1
-                self._on_round(result)
+            with activity.logging_progress("sending and receiving changes"):
+                for result in self._runner.flush() if flush else self._runner.poll(is_unchanged=is_unchanged):
+                    count += 1
+                    self._on_round(result)
         except OtherWriterError as error:
             self._postpone(error)
             return None

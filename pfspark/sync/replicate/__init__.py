@@ -5,6 +5,7 @@
 | `schema_sync` | The lock, the rounds and the watch around the calls |
 | `call` | One call: find the tables and their folders, and make their passes |
 | `member` | One table within a call: its recorded pass and its result |
+| `catch_up` | What a new or rejoined site still waits for |
 | `discovery` | The schema and its tables |
 | `claims` | Which schema may use a folder, and whether it has moved |
 | `results` | The result of a table |

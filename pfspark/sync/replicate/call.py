@@ -17,6 +17,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime, timedelta
+from difflib import get_close_matches
 from fnmatch import fnmatchcase
 from functools import partial
 from typing import Literal
@@ -35,6 +36,7 @@ from pfspark.sync.control.exclusion import Renew
 from pfspark.sync.control.health import HealthRecorder, PendingHealth, forget, storable
 from pfspark.sync.control.options import Options, Reports
 from pfspark.sync.replicate import claims, discovery, erasure
+from pfspark.sync.replicate.catch_up import UNKNOWN_TABLES, CatchUp
 from pfspark.sync.replicate.discovery import Schema
 from pfspark.sync.replicate.member import GROUP, THREADS, Member, Outcome, Shared, make_pass, observe_all, verify_table
 from pfspark.sync.replicate.missing_schema import may_have_existed
@@ -51,6 +53,9 @@ from pfspark.sync.table.state import moves
 from pfspark.sync.table.table_sync import reporting_failures
 
 logger = logging.getLogger(__name__)
+
+MISSPELLING_SIMILARITY = 0.75
+"""The least similarity of a name to the one that is suggested for it. One wrong letter in four reaches it."""
 
 
 @dataclass(frozen=True)
@@ -159,7 +164,10 @@ def make_call(request: SchemaRequest, recorder: HealthRecorder, renew: Renew, re
         predecessors = claims.find_predecessors(
             site, request.schema, recorder.health, shared.known.values(), listed or (), request.commands
         )
-        members = _find_members(request, listed, folders, shared, pool, result)
+        catch_up = CatchUp(shared, folders)
+        members = _find_members(request, listed, folders, shared, catch_up, pool, result)
+        catch_up.check(request.selects)
+        has_tables = bool(members or result.by_table)
         # A recorded call reserves the folder for this schema. This one is dated an hour back, so the real one replaces it.
         if members and recorder.health.call is None and not (options.verify or options.is_repair):
             recorder.update(call=Call(at=began - SIGN_OF_LIFE, round=0))  # this claims the folder, even if the call is killed
@@ -171,6 +179,7 @@ def make_call(request: SchemaRequest, recorder: HealthRecorder, renew: Renew, re
                 result.add_outcome(member, outcome)
                 reports.progress(done, len(members))
             shared.pending.commit()
+        _report_waits(request, catch_up, result, has_tables=has_tables)
     if listed is None and members and (shared.parent.is_uncreated or not shared.of_tables) and not options.verify:
         recorder.update(is_uncreated=discovery.list_names(site.tables.spark, request.schema) is None)
     _warn_once(request, result, recorder.health.call)
@@ -182,10 +191,24 @@ def make_call(request: SchemaRequest, recorder: HealthRecorder, renew: Renew, re
     elif not (options.verify or options.is_repair):
         call = Call(at=datetime.now(UTC), round=snapshot.row.round if options.pushes else 0, left_out=sorted(left_out))
         sweeps, has_swept = Sweeper(site, request.schema, request.commands, renew).run(folders, recorder.health.sweeps)
-        _give_sign_of_life(request, recorder, call, result, sweeps)
+        _give_sign_of_life(request, recorder, call, result, sweeps, catch_up.awaited)
         result.add_sweeps(sweeps, has_edits=has_swept)
     result.by_table = dict(sorted(result.by_table.items()))
     return result
+
+
+def _report_waits(request: SchemaRequest, catch_up: CatchUp, result: CallResult, *, has_tables: bool) -> None:
+    """Give a problem to each table that waits for another site and has none yet, and one to the tables that are still unknown."""
+    problems = {
+        name: as_problem(request.schema.show(name), f"it {wait.predicate}. {catch_up.remedy(wait, request.commands_for(name))}")
+        for name, wait in catch_up.tables.items()
+    }
+    if wait := catch_up.for_unknown_tables(has_tables=has_tables):
+        remedy = catch_up.remedy(wait, request.commands)
+        problems[UNKNOWN_TABLES] = f"Schema {request.schema.shown} may lack tables: this site {wait.predicate}. {remedy}."
+    for name, problem in problems.items():
+        if not (of_table := result.by_table.setdefault(name, table_result()))["problem"]:
+            of_table["problem"] = result.problems[name] = problem
 
 
 def _follow_moves(
@@ -261,8 +284,10 @@ def _read_shared(request: SchemaRequest, snapshot: Snapshot, parent: Health, ren
     return Shared(site, parent, known, last_requests, PendingHealth(site.tables), ClockWarnings(), renew)
 
 
-def _give_sign_of_life(request: SchemaRequest, recorder: HealthRecorder, call: Call, result: CallResult, sweeps: Sweeps) -> None:
-    """Record in the schema's health that the call has run, with the names that it has skipped and its problems.
+def _give_sign_of_life(
+    request: SchemaRequest, recorder: HealthRecorder, call: Call, result: CallResult, sweeps: Sweeps, awaited: list[str]
+) -> None:
+    """Record in the schema's health that the call has run, with its problems and the skipped and `awaited` names.
 
     So that idle calls do not commit each time, the last record stays unless it is an hour old, a skipped name or an unmatched
     pattern is new, or the problems have changed. Entries about tables that this call does not select are carried over.
@@ -271,7 +296,7 @@ def _give_sign_of_life(request: SchemaRequest, recorder: HealthRecorder, call: C
     # `ignored` are the skipped names, and `unmatched` the exclusions that match nothing. `SIGN_OF_LIFE` is one hour.
     ignored = {*result.ignored, *(each for each in last.ignored if not request.selects(each.lower()))}
     # A name that cannot be a table here stays a problem only until a call excludes it.
-    problems = {name: each for name, each in last.problems.items() if not request.selects(name)}
+    problems = {name: each for name, each in last.problems.items() if not (request.selects(name) or name == UNKNOWN_TABLES)}
     problems = {name: each for name, each in problems.items() if request.tables or request.schema.can_have(name)}
     problems |= {name: storable(each) for name, each in result.problems.items()}
     unmatched = {*result.unmatched, *(last.unmatched if request.tables else ())}
@@ -279,7 +304,7 @@ def _give_sign_of_life(request: SchemaRequest, recorder: HealthRecorder, call: C
     changes = {"name": request.schema.shown, "ignored": sorted(ignored), "unmatched": sorted(unmatched), "problems": problems}
     call = call.model_copy(update=changes)
     is_same = is_recent and problems == last.problems and sweeps == recorder.health.sweeps
-    recorder.record_pass(len(problems), problems, call=last if is_same else call, sweeps=sweeps)
+    recorder.record_pass(len(problems), problems, call=last if is_same else call, sweeps=sweeps, awaited=awaited)
 
 
 def _selected(request: SchemaRequest, folders: Mapping[str, TableFolder]) -> dict[str, TableFolder]:
@@ -289,7 +314,7 @@ def _selected(request: SchemaRequest, folders: Mapping[str, TableFolder]) -> dic
 
 def _find_members(
     request: SchemaRequest, listed: Sequence[str] | None, folders: Mapping[str, TableFolder], shared: Shared,
-    pool: ThreadPoolExecutor, result: CallResult,
+    catch_up: CatchUp, pool: ThreadPoolExecutor, result: CallResult,
 ) -> list[Member]:  # fmt: skip
     """Match the schema's tables with the lake's folders, and return the selected tables that are ready for a pass.
 
@@ -307,7 +332,8 @@ def _find_members(
             result.add_problem(name, request.problem(name, f"the schema {schema.shown} does not exist", remedy))
         return []
     local = _local_names(request, listed or (), result)
-    _warn_about_unknown_names(request, {*local, *folders}, exists=listed is not None)
+    if not catch_up.for_unknown_tables(has_tables=bool(local or folders)):  # otherwise any name may still arrive
+        _warn_about_unknown_names(request, local, folders, exists=listed is not None)
     if listed is None and folders and (options.pushes or options.refill) and not (options.dry_run or options.verify):
         discovery.create_schema(site.tables.spark, schema)
     # `unpaired` and `new` are local tables without a folder. `unreplicated` are folders of which this site has no replica.
@@ -321,11 +347,10 @@ def _find_members(
             result.add_problem(name, request.problem(name, "it is not replicated yet", remedy))
     elif options.dry_run:
         result.by_table |= {name: table_result({"pulled": new.get(name, 0)}) for name in (*new, *unreplicated)}
-    elif new and site.is_hierarchy_behind():
+    elif new and (wait := catch_up.before_new_tables):
         for name in new:
-            cause = "it waits until this site has caught up with the others, which may have a table of that name"
-            remedy = f"Keep replicating at all sites, and then {request.commands_for(name).repeat()}"
-            result.add_problem(name, request.problem(name, cause, remedy))
+            cause = f"it waits until this site has caught up with {wait.sites}, which may have a table of that name"
+            result.add_problem(name, request.problem(name, cause, catch_up.remedy(wait, request.commands_for(name))))
     elif new or unreplicated:
         shared.renew()
         site.add_folders([*new], [*unreplicated.values()])
@@ -350,14 +375,20 @@ def _local_names(request: SchemaRequest, listed: Sequence[str], result: CallResu
     return {name: each for name, each in names.items() if name not in result.by_table}
 
 
-def _warn_about_unknown_names(request: SchemaRequest, names: set[str], *, exists: bool) -> None:
+def _warn_about_unknown_names(
+    request: SchemaRequest, local: Collection[str], replicated: Collection[str], *, exists: bool
+) -> None:
     """Log the arguments that match nothing, which are either misspelled or wait for the tables of another site."""
-    schema, see_tables = request.schema.shown, _see_tables(request)
+    schema, see_tables, names = request.schema.shown, _see_tables(request), {*local, *replicated}
     if not (exists or names):
         logger.warning("Schema %s does not exist, and no table of another site has arrived for it. %s", schema, see_tables)
         return
+    # All sites pass the same keys, so a name is taken for a misspelling only if it resembles a new table that is given no key.
+    without_key = {*local} - {*replicated, *request.keys}
     for name in (each for each in request.keys if request.selects(each) and each not in names):
-        logger.warning("Schema %s has no table %s to give a key.%s %s", schema, name, did_you_mean(name, names), see_tables)
+        hint = did_you_mean(name, get_close_matches(name, without_key, cutoff=MISSPELLING_SIMILARITY))
+        hint = hint or " That is expected if another site is still to send it."
+        logger.warning("Schema %s has no table %s to give a key.%s %s", schema, name, hint, see_tables)
     for pattern in request.tables:
         if not any(_matches(each, pattern) for each in names):
             logger.warning("No table of %s matches %s.%s %s", schema, pattern, did_you_mean(pattern, names), see_tables)
@@ -412,4 +443,4 @@ def _members(
             request.commands_for(name), is_full=request.options.verify, is_policy_exempt=request.is_policy_exempt,
             follows_rebuilds=True,
         )  # fmt: skip
-        yield Member(name, of_table, each.folder, each.is_own, each.superseded)
+        yield Member(name, of_table, each.folder, each.creator, each.superseded)

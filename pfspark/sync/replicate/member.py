@@ -23,7 +23,7 @@ from pfspark.spark.execution.evaluator import Evaluator
 from pfspark.spark.runtime.quiet_logging import suppress_error_logs
 from pfspark.storage.failures import SPARK_ERRORS, short_cause
 from pfspark.sync.control import requests
-from pfspark.sync.control.activity import Activity
+from pfspark.sync.control.activity import Activity, logging_progress
 from pfspark.sync.control.clock import ClockWarnings
 from pfspark.sync.control.exclusion import Renew, locked_if_local
 from pfspark.sync.control.health import HealthRecorder, PendingHealth, forget, new_health, sync_id
@@ -61,8 +61,9 @@ THREADS = 4
 HISTORIES_PER_QUERY = 25
 """The most tables whose histories are read together. If one of them is gone, all are read again."""
 _NO_FIRST_ROWS = (
-    "it waits for the rows of the site that has named this table first, so that equal rows can be paired. Nothing was sent. Keep "
-    "replicating there. If that site will send none, "
+    "it waits for the rows of site {site}, which has named this table first, so that equal rows can be paired. Nothing was sent. "
+    "Keep replicating there. Starting without them can bring deleted rows back, and doubles the equal rows of a table without a "
+    "key. If site {site} will send none, "
 )
 _NOT_MERGED = (
     "it was not refilled, because another site has created a table of this name too, and the replicated rows still lack those of "
@@ -76,7 +77,7 @@ class Member:
 
     Attributes:
         name: Its name in lower case.
-        has_own_folder: Whether this store has created the folder.
+        creator: The store that has created the folder.
         superseded: The IDs of the folders that this store has created for it although another store had created one.
         observed: What `observe_all` has read of the table and its folder, or None if the pass must read them itself.
     """
@@ -84,7 +85,7 @@ class Member:
     name: str
     request: Request
     folder: Folder
-    has_own_folder: bool
+    creator: str
     superseded: Sequence[str]
     observed: Observation | None = None
 
@@ -231,15 +232,15 @@ def make_pass(member: Member, shared: Shared) -> Outcome:
         """Make one pass and return its log. Only a first pass with the call's own options reuses `member.observed`."""
         is_first = not logs and options == request.options
         logs.append(log := PassLog(request.store.root_path, reports, recorder.health.table))
-        with explaining_failures(request, "replicated"), request.store.new_pass():
+        with explaining_failures(request, "replicated"), request.store.new_pass(), logging_progress(f"replicating {shown}"):
             of_pass = replace(request, options=options, unedited_copy=_unedited_copy(request, former))
             observed = (
                 replace(member.observed, request=of_pass)
                 if is_first and member.observed
                 else observe(of_pass, request.store.current())
             )
-            if not member.has_own_folder and _must_wait_for_first_rows(observed):
-                log.report([(_NO_FIRST_ROWS + request.commands.repeat("--no-wait"), 1)])
+            if member.creator != request.store.name and _must_wait_for_first_rows(observed):
+                log.report([(_NO_FIRST_ROWS.format(site=member.creator) + request.commands.repeat("--no-wait"), 1)])
             else:
                 run_pass(of_pass, Supervisor(log, renew, holds, shared.clock_warnings), observed)
         return log

@@ -12,7 +12,7 @@ A *backfill* fetches the changes that a site has missed. The option `wait` is on
 from __future__ import annotations
 
 from pfspark.errors import RefusedError, UsageError
-from pfspark.query.state.readiness import Lag, lags
+from pfspark.query.state.readiness import waits
 from pfspark.rules.row_decisions import Situation
 from pfspark.sync.table.change_sets import generations
 from pfspark.sync.table.delta.user_table import open_table
@@ -20,11 +20,6 @@ from pfspark.sync.table.life import Action
 from pfspark.sync.table.notices import Notice
 from pfspark.sync.table.remedies import Commands, keep_replicating
 from pfspark.sync.table.steps.observation import Observation
-
-_LAGS = {
-    Lag.BACKFILLING: "this site is still fetching the table's earlier changes",
-    Lag.UNHEARD: "this site has not heard from the other sites about the table",
-}
 
 
 def find_obstacle(observed: Observation, situation: Situation) -> Notice | None:
@@ -102,7 +97,8 @@ def find_rollback(observed: Observation, versions: int) -> Notice | None:
     """
     store, options = observed.request.store, observed.request.options
     if versions and options.wait and store.is_rolled_back():
-        return _waiting_notice("the lake was rolled back, and has not recovered yet", observed.request.commands), versions
+        predicate = "waits, because the lake was rolled back, and has not recovered yet"
+        return _waiting_notice(predicate, observed.request.commands), versions
     return None
 
 
@@ -112,14 +108,14 @@ def _lag(observed: Observation) -> Notice | None:
     A pass that started earlier would take the rows that others have deleted for new ones, and bring them back.
     """
     store, folder = observed.request.store, observed.listing.folder.id
-    if lag := lags(observed.lookup, store.org, store.name, [folder], store.runner.settled_stores).get(folder):
-        return _waiting_notice(_LAGS[lag], observed.request.commands), 1
+    if wait := waits(observed.lookup, store.org, store.name, [folder], store.runner.settled_stores).get(folder):
+        return _waiting_notice(wait.predicate, observed.request.commands), 1
     return None
 
 
-def _waiting_notice(cause: str, commands: Commands) -> str:
-    """Return the message that a first pass waits because of `cause`, with the commands to try again or to skip the wait."""
+def _waiting_notice(predicate: str, commands: Commands) -> str:
+    """Return the message that says why a first pass waits, with the commands to try again or to skip the wait."""
     return (
-        f"the first pass waits, because {cause}. Nothing was changed. {keep_replicating(commands)}. To start at once, which can "
+        f"the first pass {predicate}. Nothing was changed. {keep_replicating(commands)}. To start at once, which can "
         f"bring deleted rows back, {commands.retry('--no-wait')}"
     )

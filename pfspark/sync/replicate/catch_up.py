@@ -1,0 +1,84 @@
+"""Find what a new or rejoined site still waits for, so that a call does not report success while tables are missing.
+
+Such a site first needs the hierarchy, which tells it the schema's tables, and then the changes of each. Checking that takes
+queries, so the schema's health lists the names that are `awaited`, and a site that has caught up checks nothing.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Mapping
+from functools import cached_property
+
+from pfspark.model.constants import HIERARCHY
+from pfspark.query.state.readiness import Lag, Wait, waits
+from pfspark.sync.replicate.member import Shared
+from pfspark.sync.store import TableFolder
+from pfspark.sync.table.remedies import Commands, keep_replicating
+
+UNKNOWN_TABLES = "*"
+"""The name that stands for the tables of which the site has not heard yet."""
+
+
+class CatchUp:
+    """What a site waits for during one call.
+
+    Attributes:
+        tables: What each selected table waits for, once `check` has run.
+    """
+
+    def __init__(self, shared: Shared, folders: Mapping[str, TableFolder]) -> None:
+        """`folders` are those of all tables, before the call adds any replica."""
+        self._site, self.tables = shared.site, dict[str, Wait]()
+        self._is_new = not shared.of_tables or UNKNOWN_TABLES in shared.parent.awaited
+        earlier = {*shared.parent.awaited}
+        self._unchecked = {name for name, each in folders.items() if self._is_new or name in earlier or each.folder is None}
+        self._folders = folders
+
+    @cached_property
+    def _hierarchy(self) -> Wait | None:
+        return self._waits([HIERARCHY]).get(HIERARCHY)
+
+    @cached_property
+    def _unreachable(self) -> set[str]:
+        return {*self._site.runner.unreachable_stores(self._site.org)}
+
+    def _waits(self, folders: Collection[str]) -> dict[str, Wait]:
+        site = self._site
+        return waits(site.current(), site.org, site.name, folders, site.runner.settled_stores) if folders else {}
+
+    @cached_property
+    def before_new_tables(self) -> Wait | None:
+        """What must arrive before a local table gets a folder, because another site may have a table of that name.
+
+        The first site must not wait for those that have yet to start, or sites that start together would wait for each other.
+        """
+        wait = self._hierarchy
+        return None if wait and wait.lag is Lag.UNHEARD and self._site.may_be_first() else wait
+
+    def for_unknown_tables(self, *, has_tables: bool) -> Wait | None:
+        """Return what a new site needs before it knows all tables, or None if there is no reason to expect any more.
+
+        A site that cannot read its peers cannot tell whether it is the first. It assumes so only if it `has_tables` to send.
+        """
+        if not (self._is_new and self._hierarchy):
+            return None
+        is_in_doubt = not has_tables and not self._unreachable.isdisjoint(self._hierarchy.stores)
+        return self._hierarchy if is_in_doubt else self.before_new_tables
+
+    def check(self, selects: Callable[[str], bool]) -> None:
+        """Find what the selected tables wait for. The others stay awaited until a call selects them."""
+        names = {self._folders[name].store.root: name for name in self._unchecked if selects(name)}
+        self.tables = {names[folder]: wait for folder, wait in self._waits(names).items()}
+        self._unchecked -= {*names.values()}
+
+    @property
+    def awaited(self) -> list[str]:
+        """The names that the next call must check."""
+        unknown = [UNKNOWN_TABLES] if self._is_new and self._hierarchy else []
+        return sorted({*unknown, *self.tables, *self._unchecked})
+
+    def remedy(self, wait: Wait, commands: Commands) -> str:
+        """Return the sentences that say how a wait ends, without the last period."""
+        if unreachable := [each for each in wait.stores if each in self._unreachable]:
+            return f"Site {' and '.join(unreachable)} cannot be reached. To see why, {commands.of_lake('status')}"
+        return keep_replicating(commands)
