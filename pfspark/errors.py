@@ -13,6 +13,8 @@ All commands use these exit codes:
 
 from __future__ import annotations
 
+from typing import Any
+
 from pfspark.aliases import accepts_released_keywords
 
 
@@ -28,6 +30,14 @@ class PfsparkError(Exception):
 
 class RefusedError(PfsparkError):
     """The operation is not allowed in the current state of the store or lake."""
+
+
+class NotArrivedError(PfsparkError):
+    """Another site's table still lacks changes at the end of a wait. The `records` attribute has one for each table and site."""
+
+    def __init__(self, message: str, records: list[dict[str, Any]]) -> None:
+        super().__init__(message)
+        self.records = records
 
 
 class UsageError(PfsparkError):

@@ -44,6 +44,7 @@ from pfspark.lake.rounds import Rounds
 from pfspark.lake.search import Search
 from pfspark.lake.sql import Sql
 from pfspark.lake.submission import Submission
+from pfspark.lake.switchover import Switchover
 from pfspark.lake.sync import Sync
 from pfspark.lake.undeletion import Undeletion
 from pfspark.lake.whatif import WhatIf
@@ -74,7 +75,7 @@ _STATUS_ERRORS = (PfsparkError, OSError, *SPARK_ERRORS)
 class Lake(
     Directory, Organizations, Folders, Replicas, Items, Imports, Exports, Rounds, DataFrameQueries, RecordQueries, Sql,
     HostQueries, Diagnostics, WhatIf, Maintenance, Restores, Submission, Documents, Sync, Search, Undeletion,
-    Publishing, Replicate, WithFormerMembers,
+    Publishing, Replicate, Switchover, WithFormerMembers,
 ):  # fmt: skip
     """A set of Delta tables that holds the replication state of one or more organizations.
 

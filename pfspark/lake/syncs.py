@@ -7,6 +7,7 @@ from datetime import datetime
 
 from pfspark.errors import RefusedError, UsageError
 from pfspark.lake import Lake
+from pfspark.lake.switchover import sites_of
 from pfspark.model.output_schemas import JsonRecord
 from pfspark.query.json_records import format_time
 from pfspark.query.syncs import sync_health, table_overview, table_status
@@ -21,7 +22,7 @@ from pfspark.sync.records import digest
 
 
 class Syncs:
-    """The syncs that have run in a lake. No method needs access to their targets, and only `forget` needs them stopped."""
+    """The syncs that have run in a lake. Only `peers` needs access to their targets, and only `forget` needs them stopped."""
 
     def __init__(self, lake: Lake, *, org: str | None = None) -> None:
         """Select the syncs of one organization, or by default of all."""
@@ -46,6 +47,16 @@ class Syncs:
         """Return a `table_status` record for each replicated table: its key, rows, lag, conflicts and problems."""
         head = self._context.head()
         return [record for org in self._orgs for record in table_overview.records(head.snapshot, head.state.copy(), org)]
+
+    @scoped
+    def peers(self) -> list[JsonRecord]:
+        """Return a `table_arrival` record for each table and other site, with the age of the oldest change that the site lacks.
+
+        Unlike the other methods, this reads the lakes of the other sites and the logs of this site's tables.
+        """
+        from pfspark.sync.switchover.waiting import compare_once
+
+        return [record for org in self._orgs for record in compare_once(sites_of(self._context, org))]
 
     @scoped
     def held(self) -> Iterator[JsonRecord]:

@@ -568,6 +568,17 @@ verified_at | time? | time of the last `--verify` that could compare its rows
 problems | array<struct<{_SYNC_PROBLEM}>> | why it may differ from the other sites, as in `sync_status` records
 """),
         _record(
+            "table_arrival", "a table of this site, and its copy at another", "tables --peers, tables wait", """
+org | string | organization name
+store | string | store that has the table
+table | string | name or path of the table, as it was passed
+site | string | the other store
+arrived | boolean | whether its table has every commit that this one had when the command started
+lag_s | bigint? | age of the oldest change of this site that it lacks; 0 if all has arrived, and null if no such change is known
+conflicts | bigint? | number of row versions that have lost a conflict there
+missing | string? | what has not arrived, and why
+"""),
+        _record(
             "held_deletion", "a deletion that a sync holds back", "syncs held", """
 org | string | organization name
 store | string | store name

@@ -49,6 +49,12 @@ def test_tables_and_conflicts_are_listed_by_name(seen):
     assert seen["conflicts"] == [[0, "eu", "eu"]]
 
 
+def test_wait_reads_the_other_lake_as_a_share(seen):
+    """At first, the other site excludes `events` and lacks an update of `products`."""
+    assert seen["lacking"] == [["eu", False, False], ["eu", False, True]]
+    assert seen["arrived"] == [[True, 0], [True, 1]]
+
+
 @pytest.mark.exhaustive
 def test_large_tables_store_only_the_records_of_changed_rows(service):
     seen = run_script(service, "catalog_large_tables.py")

@@ -16,9 +16,9 @@ from tests.support.s3 import s3_jars, s3_server
 __all__ = ["s3_jars", "s3_server"]
 
 
-def command(site, *args):
+def command(site, *args, code=0):
     with contextlib.redirect_stdout(io.StringIO()) as output:
-        assert cli.run([*args, "--lake", f"s3a://{site}-data/lake"]) == 0, args
+        assert cli.run([*args, "--lake", f"s3a://{site}-data/lake"]) == code, args
     return output.getvalue()
 
 
@@ -45,7 +45,9 @@ def story():
     spark.sql(f"UPDATE delta.`{directory}/products` SET price = 110")
     spark.sql(f"CREATE TABLE delta.`{directory}/events` USING delta COMMENT 'clicks' AS SELECT 'click' AS kind")
     assert replicate("us", directory) == {"events": (1, 0), "products": (1, 0)}
+    assert command("us", "tables", "wait", "--at-most", "0m", "--json", code=1).count("It lacks changes of this site") == 1
     assert replicate("eu", "sales") == {"events": (0, 1), "products": (0, 1)}
+    assert [command(site, "tables", "wait", "--json").count('"arrived": true') for site in ("eu", "us")] == [2, 2]
     assert [tuple(spark.table(f"sales.{name}").first()) for name in ("products", "events")] == [("desk", 110), ("click",)]
     assert replicate("eu", "sales") == {}
     warnings = [json.loads(each).get("warning") for each in command("eu", "syncs", "list", "--json").splitlines()]

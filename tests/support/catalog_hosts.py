@@ -1,12 +1,14 @@
 """Replicate a table and a schema between two hosts whose lakes are in a catalog. `compute.py` runs this, and it prints JSON."""
 
 import json
+from datetime import timedelta
 from uuid import uuid4
 
 from pyspark.sql import SparkSession
 
 from pfspark import Lake
 from pfspark.lake.syncs import Syncs
+from tests.support.share import shared
 
 FOLDER = "/sales/products"
 calls = globals()["calls"]
@@ -66,6 +68,7 @@ spark.sql(f"CREATE VIEW {prefix}_us_data.recent AS SELECT * FROM {tables['us']}"
 results = [replicate("us"), replicate("eu")]
 events = spark.table(f"{prefix}_eu_data.events").collect()
 results.append(counted("idle call", lambda: replicate("eu")))
+replicate("eu", exclude="events")  # this records the exclusion
 results.append(counted("idle call without a table", lambda: replicate("eu", exclude="events")))
 
 for host in lakes:  # the second update wins
@@ -76,4 +79,8 @@ overview = {
     "tables": [[each[name] for name in ("table", "key", "rows", "conflicts")] for each in Syncs(lakes["us"]).tables()],
     "conflicts": lakes["us"].table_conflicts("products").select("id", "v", "_store").collect(),
 }
+overview["lacking"] = [[each["site"], each["arrived"], each["lag_s"] is not None] for each in Syncs(lakes["us"]).peers()]
+replicate("eu")
+with shared(spark, f"{prefix}_eu"):
+    overview["arrived"] = [[each["arrived"], each["conflicts"]] for each in lakes["us"].wait_for_tables(at_most=timedelta(0))]
 print(json.dumps({"counts": counts, "rows": copied, "results": results, "events": events, "queries": queries, **overview}))

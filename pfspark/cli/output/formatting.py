@@ -143,6 +143,12 @@ def _table_status(record: JsonRecord) -> Sequence[Part]:
     )  # fmt: skip
 
 
+def _table_arrival(record: JsonRecord) -> Sequence[Part]:
+    lag = "unknown" if record["lag_s"] is None else show_span(timedelta(seconds=record["lag_s"]))
+    conflicts = "" if record["conflicts"] is None else f"{record['conflicts']:,}"
+    return record["table"], record["site"], "none" if record["arrived"] else (lag, "yellow"), conflicts
+
+
 def _held_deletion(record: JsonRecord) -> Sequence[Part]:
     place = "at this site" if record["direction"] == "pull" else "elsewhere"
     return record["folder"], record["name"], "" if "subject" in record else place, short_time(record["since"])
@@ -451,6 +457,7 @@ TABLE_LAYOUTS: Mapping[str, tuple[str, Sequence[str], Callable[[JsonRecord], Seq
     "host": ("hosts", ("host", "lake", "stores", "round", "read", "state", "error"), _host),
     "sync_status": ("syncs", ("id", "store", "folder", "target", "state"), _sync_status),
     "table_status": ("", ("table", "key", "rows", "lag", "conflicts", "verified", "problem"), _table_status),
+    "table_arrival": ("", ("table", "site", "lag", "conflicts"), _table_arrival),
     "held_deletion": ("held deletions", ("folder", "name", "deleted", "held since"), _held_deletion),
     "round": ("rounds", ("round", "kind", "round time", "committed at", "rows"), _round),
 }

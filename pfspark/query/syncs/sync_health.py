@@ -101,6 +101,7 @@ class TableFacts(BaseModel, frozen=True):
         checksum: That of its rows at `verified_at`. Only earlier releases record these two here. See `Verified`.
         is_dropped: Whether the user was told that another site has dropped it.
         unequal_basis: A digest of both sides when a pass last found that a rebuilt table differs from the replicated rows.
+        can_be_awaited: Whether a release with `tables wait` has recorded this.
     """
 
     pair: str
@@ -117,6 +118,7 @@ class TableFacts(BaseModel, frozen=True):
     verified_at: datetime | None = None
     is_dropped: bool = False
     unequal_basis: str = ""
+    can_be_awaited: bool = False
 
 
 class Verified(NamedTuple):
@@ -140,6 +142,8 @@ class Call(BaseModel, frozen=True):
         ignored: The names that it has skipped because they are not Delta tables.
         unmatched: The patterns that matched no table.
         problems: The problems of the tables that have no health of their own, by the name of the table.
+        exclude: The patterns that the last call without `--table` has excluded, or None if an earlier release has made it.
+        included: The names among these that a call with `--table` has replicated all the same.
     """
 
     at: datetime
@@ -149,6 +153,8 @@ class Call(BaseModel, frozen=True):
     ignored: list[str] = []
     unmatched: list[str] = []
     problems: dict[str, str] = {}
+    exclude: list[str] | None = None
+    included: list[str] = []
 
 
 class Health(BaseModel, frozen=True):

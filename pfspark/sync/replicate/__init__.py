@@ -8,5 +8,6 @@
 | `catch_up` | What a new or rejoined site still waits for |
 | `discovery` | The schema and its tables |
 | `claims` | Which schema may use a folder, and whether it has moved |
+| `exclusions` | Which tables a site leaves out |
 | `results` | The result of a table |
 """

@@ -18,7 +18,6 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime, timedelta
 from difflib import get_close_matches
-from fnmatch import fnmatchcase
 from functools import partial
 from typing import Literal
 
@@ -38,6 +37,7 @@ from pfspark.sync.control.options import Options, Reports
 from pfspark.sync.replicate import claims, discovery, erasure
 from pfspark.sync.replicate.catch_up import UNKNOWN_TABLES, CatchUp
 from pfspark.sync.replicate.discovery import Schema
+from pfspark.sync.replicate.exclusions import after_limited_call, after_whole_call, matches
 from pfspark.sync.replicate.member import GROUP, THREADS, Member, Outcome, Shared, make_pass, observe_all, verify_table
 from pfspark.sync.replicate.missing_schema import may_have_existed
 from pfspark.sync.replicate.results import TableResult, table_result
@@ -88,17 +88,17 @@ class SchemaRequest:
 
     def selects(self, name: str) -> bool:
         """Return whether the call covers the table with a lower-case name."""
-        is_excluded = any(_matches(name, each) or _matches(name, self.unqualified(each)) for each in self.options.exclude)
-        return (not self.tables or any(_matches(name, each) for each in self.tables)) and not is_excluded
+        is_excluded = any(matches(name, each) for each in self.excluded_patterns)
+        return (not self.tables or any(matches(name, each) for each in self.tables)) and not is_excluded
+
+    @property
+    def excluded_patterns(self) -> set[str]:
+        """The patterns of `exclude`, with and without any name of this schema."""
+        return {*self.options.exclude, *map(self.unqualified, self.options.exclude)}
 
     def unqualified(self, pattern: str) -> str:
         """Return a pattern without any name of this schema before it, as in `sales.salaries`."""
         return pattern.lower().rpartition(f"{self.schema.name}{'/' if '/' in pattern else '.'}")[2]
-
-
-def _matches(name: str, pattern: str) -> bool:
-    """Return whether a lower-case name equals a glob pattern or matches it, ignoring the pattern's letter case."""
-    return name == pattern.lower() or fnmatchcase(name, pattern.lower())
 
 
 @dataclass
@@ -170,7 +170,7 @@ def make_call(request: SchemaRequest, recorder: HealthRecorder, renew: Renew, re
         has_tables = bool(members or result.by_table)
         # A recorded call reserves the folder for this schema. This one is dated an hour back, so the real one replaces it.
         if members and recorder.health.call is None and not (options.verify or options.is_repair):
-            recorder.update(call=Call(at=began - SIGN_OF_LIFE, round=0))  # this claims the folder, even if the call is killed
+            recorder.update(call=Call(at=began - SIGN_OF_LIFE, round=0, exclude=[]))  # this holds even if the call is killed
         members = _follow_moves(request, members, shared, recorder, predecessors, result)
         process = partial(verify_table if options.verify else make_pass, shared=shared)
         for first in range(0, len(members), GROUP):
@@ -290,7 +290,7 @@ def _give_sign_of_life(
     """Record in the schema's health that the call has run, with its problems and the skipped and `awaited` names.
 
     So that idle calls do not commit each time, the last record stays unless it is an hour old, a skipped name or an unmatched
-    pattern is new, or the problems have changed. Entries about tables that this call does not select are carried over.
+    pattern is new, or the problems or exclusions have changed. Entries about tables that the call does not select are kept.
     """
     last = recorder.health.call or Call(at=MIN_TIME, round=0)
     # `ignored` are the skipped names, and `unmatched` the exclusions that match nothing. `SIGN_OF_LIFE` is one hour.
@@ -302,8 +302,14 @@ def _give_sign_of_life(
     unmatched = {*result.unmatched, *(last.unmatched if request.tables else ())}
     is_recent = abs(call.at - last.at) < SIGN_OF_LIFE and ignored <= {*last.ignored} and unmatched <= {*last.unmatched}
     changes = {"name": request.schema.shown, "ignored": sorted(ignored), "unmatched": sorted(unmatched), "problems": problems}
-    call = call.model_copy(update=changes)
+    selection = (
+        after_limited_call(last, filter(request.selects, result.by_table))
+        if request.tables
+        else after_whole_call(last, request.excluded_patterns, is_recent=is_recent)
+    )
+    call = call.model_copy(update=changes | selection)
     is_same = is_recent and problems == last.problems and sweeps == recorder.health.sweeps
+    is_same &= last.model_copy(update=selection) == last
     recorder.record_pass(len(problems), problems, call=last if is_same else call, sweeps=sweeps, awaited=awaited)
 
 
@@ -390,14 +396,14 @@ def _warn_about_unknown_names(
         hint = hint or " That is expected if another site is still to send it."
         logger.warning("Schema %s has no table %s to give a key.%s %s", schema, name, hint, see_tables)
     for pattern in request.tables:
-        if not any(_matches(each, pattern) for each in names):
+        if not any(matches(each, pattern) for each in names):
             logger.warning("No table of %s matches %s.%s %s", schema, pattern, did_you_mean(pattern, names), see_tables)
 
 
 def _unmatched_exclusions(request: SchemaRequest, names: Iterable[str]) -> dict[str, str]:
     """Return a warning for each pattern of `exclude` that matches none of the schema's names."""
     known, warnings = {*map(str.lower, names)}, {}
-    for pattern in (each for each in request.options.exclude if not any(_matches(name, each) for name in known)):
+    for pattern in (each for each in request.options.exclude if not any(matches(name, each) for name in known)):
         bare = request.unqualified(pattern)
         hint = f" Patterns have no schema, so it is read as {bare}." if bare != pattern.lower() else did_you_mean(pattern, known)
         warnings[pattern] = f"No table of {request.schema.shown} matches the excluded pattern {pattern}.{hint}"

@@ -23,7 +23,8 @@ from pfspark.sync.table.steps.plan import Plan
 
 def first_facts(request: Request, folder: Folder) -> TableFacts:
     """Return the facts of a table that has applied nothing yet."""
-    return TableFacts(pair=request.pair, folder=folder.id, name=request.name.shown, round=0 if request.options.pushes else None)
+    last_round = 0 if request.options.pushes else None
+    return TableFacts(pair=request.pair, folder=folder.id, name=request.name.shown, round=last_round, can_be_awaited=True)
 
 
 def facts_after(plan: Plan, state: State, earlier: TableFacts) -> TableFacts:
@@ -33,7 +34,7 @@ def facts_after(plan: Plan, state: State, earlier: TableFacts) -> TableFacts:
     """
     observed, tally = plan.observed, state.tally
     rows = tally.rows if tally.table_rows is None else tally.table_rows
-    facts = earlier.model_copy(update={"rows": rows, "conflicts": tally.conflicts, "is_dropped": False})
+    facts = earlier.model_copy(update={"rows": rows, "conflicts": tally.conflicts, "is_dropped": False, "can_be_awaited": True})
     # A pass that finds nothing to do returns the very state object that it has observed.
     if has_worked := state is not observed.state or facts.passed_at is None:
         facts = facts.model_copy(update={"passed_at": from_micros(state.step)})

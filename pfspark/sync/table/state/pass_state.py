@@ -191,6 +191,7 @@ class FolderPosition:
             earlier releases is ignored, because it could have a deletion without its post.
         summaries: The batches that it need not read either.
         past_gaps: The IDs of the change sets that were applied although earlier ones are lost.
+        superseding: The cursors that some writers have yet to reach, because applied change sets lack rows which they supersede.
         announcer: The pair under which the table announces its held deletions, if it has had another name since then.
     """
 
@@ -202,6 +203,7 @@ class FolderPosition:
     settled_ranges: list[tuple[str, int, int]] = field(default_factory=list)
     summaries: dict[str, tuple[str, int, int]] = field(default_factory=dict)
     past_gaps: list[str] = field(default_factory=list)
+    superseding: dict[str, int] = field(default_factory=dict)
     announcer: str | None = None
 
     def position_in(self, folder: Folder) -> Position:

@@ -12,11 +12,13 @@ apart from its columns, such as its partitioning and properties.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 
 from pfspark.rules import row_decisions, row_totals
+from pfspark.rules.change_sets import START
 from pfspark.rules.row_decisions import Allowed, Wait
 from pfspark.storage.delta import local_files
+from pfspark.sync.table.change_sets.generations import store_of
 from pfspark.sync.table.notices import Notice
 from pfspark.sync.table.state.bases import Base
 from pfspark.sync.table.state.pass_state import BASE_RECORDS, State, Tally, UnsentRebuild, next_step
@@ -59,13 +61,14 @@ def next_state(plan: Plan, decisions: Decisions, held: Held, notices: Sequence[N
         key=plan.columns.key,
         writer=plan.writer.label,
         incarnation=observed.incarnation,
-        cursors=_cursors(plan, has_change_set(plan, decisions, held)),
+        cursors=(cursors := _cursors(plan, has_change_set(plan, decisions, held))),
+        superseding=_superseding(plan, cursors),
         generation=observed.listing.generation,
         folder=observed.listing.folder.id,
         announcer=None if observed.announcer == observed.request.pair else observed.announcer,
         settled_ranges=[*observed.listing.settled],
         summaries={**observed.listing.summaries},
-        past_gaps=[each.id for each in plan.arrivals.past_gaps] if plan.reads_others else [],
+        past_gaps=[each.id for each in plan.arrivals.past_gaps] if plan.reads_others or not last else last.past_gaps,
         options=plan.options_digest,
         searched_sets=observed.listing.digest if totals.unavailable else "",
         held=[*held.by_direction],
@@ -149,6 +152,22 @@ def _cursors(plan: Plan, sends: bool) -> dict[str, int]:
     if sends:
         cursors[plan.writer.label] = plan.writer.number
     return cursors
+
+
+def _superseding(plan: Plan, cursors: Mapping[str, int]) -> dict[str, int]:
+    """Return the numbers beyond the `cursors` that may supersede the versions which applied change sets have left out.
+
+    Until the table reaches them, it may have neither version of such a row.
+    """
+    last, listing = plan.observed.state, plan.observed.listing
+    numbers = [*(last.superseding.items() if last else ())]
+    numbers += (item for each in plan.incoming for item in (each.superseded_by or {}).items())
+    if (generation := listing.generation) and generation.base is not None:
+        # An inherited change set can name earlier writers that were not inherited. Their change sets never arrive.
+        listed, founder = {each.manifest.writer for each in listing.sets}, store_of(generation.founder)
+        earlier = {writer for writer, _ in numbers if writer in generation.seen or store_of(writer) == founder} - listed
+        numbers = [each for each in numbers if each[0] not in earlier]
+    return {writer: number for writer, number in sorted(numbers) if cursors.get(writer, START) < number}
 
 
 def _tally(decisions: Decisions, conflicts: int) -> Tally:
