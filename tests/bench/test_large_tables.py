@@ -4,7 +4,8 @@ pytest --bench -s tests/bench/test_large_tables.py [-k "with_a_key | without_a_k
 
 The table has the rows of `test_tables` with an increasing `day`, and a change feed. Both hosts run in one new process with the
 default heap, which a small table has warmed up. That table then stays idle. CPU time counts the driver, the JVM and its Python
-workers, and the bytes are those of `test_table_changes`. The baselines run with code generation.
+workers, and the bytes are those of `test_table_changes`. The baselines run with code generation, and twice on tables of their
+own. The faster run counts.
 
 PostgreSQL (Debian's `postgresql`) has its default settings. A new subscription copies the same rows, and then applies the
 update from its change stream.
@@ -16,7 +17,8 @@ import shutil
 import sys
 import time
 from contextlib import ExitStack
-from operator import attrgetter
+from functools import partial
+from operator import attrgetter, itemgetter
 from pathlib import Path
 
 import pytest
@@ -34,7 +36,7 @@ from tests.support.job_history import completed_stages
 from tests.support.processes import ROOT, python
 from tests.support.schemas import schemas
 
-DAYS = 100
+DAYS, BASELINE_RUNS = 100, 2
 KEYS = {"ordered": "id", "random": "token", "none": None}
 """The key column of each kind of table."""
 
@@ -74,7 +76,11 @@ def create(table, rows, key):
 
 def workloads(eu, us, name, rows, key):
     """Yield the name and the cost of each workload and each baseline."""
-    spark, table, bare = session_for_rows(eu.sites.spark, BULK_ROWS), eu[name].name, f"delta.`{eu.path.with_name(name)}`"
+    spark, table = session_for_rows(eu.sites.spark, BULK_ROWS), eu[name].name
+
+    def baseline(statement):
+        copies = (f"delta.`{eu.path.with_name(f'{name} {run}')}`" for run in range(BASELINE_RUNS))
+        return min((cost(spark, partial(spark.sql, statement.replace("$t", each))) for each in copies), key=itemgetter("cpu"))
 
     def replicate():
         assert eu.replicate().keys() == us.replicate().keys() == {name} and not (eu.problems or us.problems)
@@ -87,7 +93,7 @@ def workloads(eu, us, name, rows, key):
         return cost(spark, replicate)
 
     create(eu[name], rows, key)
-    yield "bare copy", cost(spark, lambda: spark.sql(f"CREATE TABLE {bare} USING delta AS SELECT * FROM {table}"))
+    yield "bare copy", baseline(f"CREATE TABLE $t USING delta AS SELECT * FROM {table}")
     yield "first copy", cost(spark, replicate)
     change = f"UPDATE {table} SET quantity = quantity + 1" if key else f"DELETE FROM {table}"
     yield "first changed row", after(f"{change} WHERE id = {rows // 2}")
@@ -96,10 +102,8 @@ def workloads(eu, us, name, rows, key):
         yield "1% updated", after(f"{change} WHERE id % 100 = 0")
         feed = spark.read.format("delta").option("readChangeFeed", True).option("startingVersion", eu[name].version)
         feed.load(str(eu[name].path)).where("_change_type = 'update_postimage'").createOrReplaceTempView("feed")
-        merge = (
-            f"MERGE INTO {bare} AS t USING feed ON t.id = feed.id WHEN MATCHED THEN UPDATE SET * WHEN NOT MATCHED THEN INSERT *"
-        )
-        yield "bare merge", cost(spark, lambda: spark.sql(merge))
+        actions = "WHEN MATCHED THEN UPDATE SET * WHEN NOT MATCHED THEN INSERT *"
+        yield "bare merge", baseline(f"MERGE INTO $t AS t USING feed ON t.id = feed.id {actions}")
     elif key is None:
         yield "oldest tenth deleted", after(f"{change} WHERE day < date_add(DATE'2026-01-01', {DAYS // 10})")
     if key != "token":
@@ -212,6 +216,8 @@ def test_table_with_a_key(tmp_path, rows):
 
 def test_table_without_a_key(tmp_path, rows):
     costs = measure(tmp_path, rows, "none")
+    ratio = costs["oldest tenth deleted"]["cpu"] / costs["first copy"]["cpu"]
+    print(f"Deleting the oldest tenth takes {ratio:.2f} times the CPU time of the first copy")
     assert max(costs["first changed row"]["megabytes"], costs["changed row"]["megabytes"]) <= 250
     assert costs["oldest tenth deleted"]["megabytes"] <= 2000
     compare_with_postgres(costs, rows, has_key=False)

@@ -36,6 +36,7 @@ Measured on whole rounds, not on single steps. Small versus bulk settings: 7.5 s
 """
 PLAN_DEFAULTS = {
     "spark.databricks.delta.snapshotPartitions": "1",  # each of the default 50 tasks generates the same large class again
+    "spark.sql.maxConcurrentOutputFileWriters": "3",  # with fewer, Spark sorts all written rows to separate the change feed
     "spark.sql.parquet.outputTimestampType": "TIMESTAMP_MICROS",  # INT96 is slower to write and to read
 }
 """Settings for the plans that read tables or large inputs, unless the user has set them."""

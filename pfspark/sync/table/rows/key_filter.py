@@ -20,7 +20,7 @@ from pfspark.rules.dataframe_ops import union_all
 from pfspark.rules.row_decisions import NULL_KEY
 from pfspark.spark.data import limits
 from pfspark.spark.data.relation import Relation
-from pfspark.spark.execution.evaluator import Evaluator
+from pfspark.spark.execution.evaluator import FEW_ROWS, Evaluator
 from pfspark.spark.graph.dag import rule
 from pfspark.spark.graph.pushdown import any_of
 from pfspark.sync.table.rows import columns
@@ -87,7 +87,9 @@ def key_filter(evaluator: Evaluator, schema: StructType, key: Sequence[str], *ke
     # Each range's ends are returned twice: as SQL literals for all key columns, and then as hexadecimal text for `bounded`.
     literals = [(index, columns.as_literal("{}", each.dataType)) for index, each in enumerate(identity.key_fields.values())]
     literals += [(positions.index(each.position), each.as_text("{}")) for each in bounded]
-    is_ranked = sum(each.estimated_rows for each in keys) <= limits.MAX_ROWS  # one task ranks them
+    # One task ranks them. Groups of many keys seldom end at a gap, so they narrow only the later columns of a key, and otherwise
+    # just add comparisons for each row.
+    is_ranked = sum(each.estimated_rows for each in keys) <= (limits.MAX_ROWS if len(names) > 1 else FEW_ROWS)
     found = _ranges(
         *(each.node for each in keys),
         decoded=tuple(identity.decoded_key().values()),
