@@ -10,6 +10,7 @@ from __future__ import annotations
 from pyspark.sql import Column, DataFrame, Window
 from pyspark.sql import functions as F
 
+from pfspark.rules import predecessors
 from pfspark.rules.row_decisions import CHANGED, ROWS, Wait, is_waiting
 from pfspark.spark.graph.dag import rule
 
@@ -27,6 +28,23 @@ def new_key(prefix: Column) -> Column:
 def hash_in_key() -> Column:
     """Return the hash with which the instance in the column `key` was inserted."""
     return F.conv(F.element_at(F.split("key", "/"), -2), 16, -10).cast("bigint")
+
+
+@rule(like="versions", inline=True)
+def with_implied_insertions(versions: DataFrame) -> DataFrame:
+    """Add the insertion that each deletion implies, which may have been pruned. It tells whether a table has had the instance.
+
+    The key has its hash, its number and the end of its writer's label. The deletion names that writer.
+    """
+    label, number = (F.element_at(F.split("key", "/"), position) for position in (2, 3))
+    writers = F.array_append(F.coalesce("predecessors.origin", F.array()), F.col("origin"))
+    insertion = {
+        "origin": F.get(F.filter(writers, lambda each: each.endswith(F.concat(F.lit("~"), label))), 0),
+        "cn": F.conv(number, 16, 10).cast("bigint"),
+        "hash": hash_in_key(),
+        "predecessors": F.lit(None).cast(predecessors.TYPE),
+    }
+    return versions.union(versions.where("hash is null").withColumns(insertion).where("origin is not null"))
 
 
 def with_positions(rows: DataFrame, *order: Column) -> DataFrame:

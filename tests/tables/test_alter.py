@@ -1,6 +1,7 @@
 """A copy follows the ALTER statements of its source, and a table that refuses a row still sends its own edits."""
 
 import pytest
+from deltalake import DeltaTable
 from pyspark.errors import AnalysisException
 
 from pfspark.errors import RefusedError
@@ -79,8 +80,8 @@ def test_all_parts_follow_without_rows_and_those_of_local_users_stay(copies, tmp
     assert [each.sync() for each in (a, b, c)] == [{"known": 1}] * 3 and commits(tmp_path) == before
 
     alter(a, "ALTER COLUMN v COMMENT 'again'", "ADD COLUMN note STRING COMMENT 'added'")
-    alter(a, "ADD CONSTRAINT calls CHECK (reflect('java.lang.Math', 'abs', id) IS NOT NULL)")
-    a.sql("INSERT INTO $t (id, v) VALUES (2, NULL)"), a.send()
+    a.sql("INSERT INTO $t (id, v) VALUES (2, NULL)")
+    alter(a, "ADD CONSTRAINT calls CHECK (reflect('java.lang.Math', 'abs', id) IS NOT NULL)"), a.send()
     assert b.sync() == {"pushed": 1, "known": 1, "unkept": 1} and "without the constraint calls" in b.notices[0]
     assert of_columns(b, "comment") == {"id": "local", "v": "again", "note": "added"} and "calls" not in checks(b)
     assert b.sync() == {"known": 2} and a.rows() == b.rows()
@@ -192,3 +193,16 @@ def test_copy_of_an_earlier_release_follows(spark, tmp_path):
         eu.sql("ALTER TABLE $s.products ALTER COLUMN price DROP NOT NULL", "INSERT INTO $s.products VALUES ('free', NULL)")
         eu.replicate(tables="products"), us.replicate(tables="products")
         assert not us.problems and eu.contents()["products"] == us.contents()["products"]
+
+
+@pytest.mark.exhaustive
+def test_constraint_that_another_engine_has_spaced_differently_follows(pair):
+    a, b = pair
+    DeltaTable(a.path).alter.add_constraint({"short": "id IN (0,1,2,3,4,5,6,7,8,9)"})
+    a.send(), b.sync()
+    assert checks(a) == checks(b) and a.detail()["properties"][f"{PREFIX}short"] != b.detail()["properties"][f"{PREFIX}short"]
+    version = b.version
+    alter(a, "ALTER COLUMN v COMMENT 'text'"), a.send(), b.sync()
+    assert b.version == version + 1
+    a.sql("ALTER TABLE $t DROP CONSTRAINT short", "INSERT INTO $t VALUES (10, 'new')"), a.send()
+    assert b.sync() == {"pushed": 1, "known": 10} and checks(b) == {}

@@ -153,3 +153,17 @@ def test_watch_logs_a_pass_that_is_still_running(hosts, caplog, monkeypatch):
         finally:
             may_continue.set()
         until(lambda: "3 rows stored" in caplog.text)
+
+
+@pytest.mark.exhaustive
+def test_no_wait_ends_the_wait_for_a_site_that_is_gone(hosts):
+    eu, us = hosts
+    eu["t"].create(ROWS)
+    eu.replicate(keys=KEYS), us.replicate()
+    rejoin(us, keeps_tables=True)
+    us.replicate(), eu.replicate(), us.replicate()
+    eu.sites.destroy("eu")
+    assert_waits(us, "eu", "t")
+    assert "--no-wait" in us.problems["t"]
+    assert (us.replicate(keys=KEYS, wait=False), us.problems) == ({"t": {"rows_sent": 3}}, {})
+    assert (us.replicate(), us.problems) == ({}, {})

@@ -5,6 +5,7 @@ The days pass only for pfspark here, so these tests stop at the latest version o
 
 import json
 from datetime import timedelta
+from operator import itemgetter
 
 import pytest
 
@@ -12,13 +13,16 @@ from pfspark.errors import RefusedError
 from pfspark.lake.syncs import Syncs
 from pfspark.model.constants import ROW_BATCH
 from pfspark.query.syncs import table_overview
+from pfspark.rules.change_sets import VERSION_COUNT
 from pfspark.sync.replicate import schema_sync  # noqa: F401 - only loaded modules get the clock
 from pfspark.sync.table import table_pass
+from pfspark.sync.table.change_sets import compaction
 from tests.support.clocks import clock_ahead
 from tests.support.lake_contents import bodies, in_any_file, in_bodies, rows_of
 from tests.support.schemas import schemas, settle
 from tests.support.syncs import Killed
-from tests.support.table_sync import kill
+from tests.support.table_sync import commits, kill
+from tests.tables.test_catch_up import rejoin
 
 LIMIT, HISTORY = timedelta(days=30), timedelta(days=7)
 PEOPLE = "SELECT int(id), format_string('name-%03d', id) AS v FROM range(0, 40, 1, 1)"
@@ -55,6 +59,13 @@ def start_erasing(first, *others, key="id", query=PEOPLE):
         each.lake.maintain(history=HISTORY)
     settle(*others, first)
     assert all(each["t"].rows() == first["t"].rows() for each in others)
+
+
+def kill_after_sending(site, monkeypatch):
+    with monkeypatch.context() as patch, pytest.raises(Killed):
+        patch.setattr(table_pass, "write", lambda *_: kill())
+        site.replicate()
+    site.lake.run(flush=True)
 
 
 def assert_verified(*sites):
@@ -150,10 +161,7 @@ def test_two_sites_rewrite_the_batches_of_a_silent_one_whose_last_pass_was_kille
     with schemas(spark, tmp_path, "eu", "us", "ap") as (eu, us, ap):
         start_erasing(eu, us, ap, key=key)
         eu["t"].sql("INSERT INTO $t VALUES (100, 'erased'), (101, 'kept')")
-        with monkeypatch.context() as patch, pytest.raises(Killed):
-            patch.setattr(table_pass, "write", lambda *_: kill())
-            eu.replicate()
-        eu.lake.run(flush=True), us.replicate()
+        kill_after_sending(eu, monkeypatch), us.replicate()
         us["t"].sql("DELETE FROM $t WHERE id IN (3, 100)")
         us.replicate(), ap.replicate()
         with day(4):
@@ -236,3 +244,82 @@ def test_batches_of_a_rolling_log_have_at_most_about_twice_its_rows(hosts, delet
         settle(eu, us)
         assert eu["t"].rows() == us["t"].rows() and len(us["t"].rows()) == 120
         assert_verified(eu, us)
+
+
+@pytest.mark.integration
+@pytest.mark.data_loss
+def test_rebuild_is_sent_in_full_if_another_site_has_pruned_the_rows_that_it_inherits(hosts):
+    """During an outage, EU sends its rebuild as a difference to rows, one of which US deletes and erases."""
+    eu, us = hosts
+    start_erasing(eu, us)
+    eu.rebuild("t", f"{PEOPLE} UNION ALL SELECT 100, 'new'")
+    assert eu.replicate(rounds=False) == {"t": {"rows_sent": 1}}
+    us["t"].sql("DELETE FROM $t WHERE id = 3"), us.replicate()
+    with day(11):
+        us.replicate()
+        assert rows_in_batches(us) == 39
+        eu.replicate(), us.replicate()
+        us.replicate(tables="t", refill=True)
+        assert us["t"].rows() == eu["t"].rows() and len(us["t"].rows()) == 41
+
+
+@pytest.mark.exhaustive
+@pytest.mark.data_loss
+@pytest.mark.parametrize("key", ["id", False])
+def test_rejoined_site_does_not_bring_an_erased_row_back(hosts, key):
+    """Nothing tells US whether its users have written a row with a key, so that is listed as a conflict."""
+    eu, us = hosts
+    start_erasing(eu, us, key=key)
+    eu["t"].sql("DELETE FROM $t WHERE id = 3"), eu.replicate()
+    with day(4):
+        eu.replicate()
+        assert rows_in_batches(eu) == 39
+        eu.sites.now += timedelta(days=4)
+        rejoin(us, keeps_tables=True), us.lake.maintain(history=HISTORY)
+        for _ in range(5):
+            us.replicate(), eu.replicate()
+        assert eu["t"].rows() == us["t"].rows() and len(eu["t"].rows()) == 39
+        assert eu["t"].conflicts() == ([(3, "name-003", "us", False)] if key else [])
+
+
+@pytest.mark.exhaustive
+@pytest.mark.data_loss
+def test_equal_rows_of_two_sites_stay_distinct_after_an_unrecorded_pass_was_pruned(hosts, monkeypatch):
+    eu, us = hosts
+    start_erasing(eu, us, key=False)
+    eu["t"].sql("INSERT INTO $t VALUES (100, 'erased')"), kill_after_sending(eu, monkeypatch), us.replicate()
+    us["t"].sql("DELETE FROM $t WHERE id = 100")
+    for each in hosts:
+        each["t"].sql("INSERT INTO $t VALUES (200, 'equal')")
+    us.replicate()
+    with day(11):
+        us.replicate()
+        assert rows_in_batches(us) == 41
+        eu.replicate(), us.replicate()
+        assert eu["t"].rows() == us["t"].rows() and [each for each in eu["t"].rows() if each[0] >= 100] == [(200, "equal")] * 2
+
+
+@pytest.mark.exhaustive
+@pytest.mark.data_loss
+def test_merge_does_not_claim_the_rows_of_a_rewrite_that_has_arrived_in_part(pair, monkeypatch):
+    """The rewrite covers the first copy, which the merge leaves out because it is large."""
+    a, b = pair
+    a.sql("INSERT INTO $t VALUES (10, 'a')"), a.send()
+    first, second = sorted((json.loads(each[ROW_BATCH]) for each in a.batches()), key=itemgetter("number"))
+    rewrite = second | {"id": "rewrite", "previous": first["previous"], "versions": 2, "rewritten_by": "C"}
+    a.lake.post("A", a.folder, b"part", "batch", {ROW_BATCH: json.dumps(rewrite), VERSION_COUNT: "1"})
+    monkeypatch.setattr(compaction, "MAX_CHANGE_SETS", 2)
+    a.sql("INSERT INTO $t VALUES (11, 'a')"), a.send()
+    merged = max((json.loads(each[ROW_BATCH]) for each in a.batches()), key=itemgetter("number"))
+    assert (merged["previous"], merged["versions"]) == (first["number"], 2)
+    assert b.sync()["pushed"] == 2 and a.rows() == b.rows()
+
+
+@pytest.mark.exhaustive
+def test_dry_run_does_not_sweep(hosts, tmp_path):
+    eu, us = hosts
+    start_erasing(eu, us)
+    eu["t"].sql("DELETE FROM $t WHERE id = 3"), eu.replicate()
+    with day(4):
+        before = commits(tmp_path)
+        assert eu.replicate(dry_run=True) == {} and commits(tmp_path) == before

@@ -11,6 +11,7 @@ from pfspark import Lake, cli
 from pfspark.errors import NotArrivedError, UsageError
 from pfspark.lake.syncs import Syncs
 from tests.support import golden_schemas
+from tests.support.clocks import clock_ahead
 from tests.support.golden_schemas import golden_schema
 from tests.support.golden_tables import unpack
 from tests.support.output_validation import assert_declared
@@ -138,6 +139,23 @@ def test_rows_that_the_other_site_does_not_write_have_not_arrived(hosts, tmp_pat
 
 
 @pytest.mark.exhaustive
+def test_tables_of_a_nightly_job_are_awaited_and_an_excluded_one_that_was_dropped_is_not(hosts):
+    eu, us = hosts
+    eu["big_1"].create(numbered(0, 2)), eu["tmp_1"].create(numbered(0, 2))
+    frequent = {"exclude": ["big_*", "tmp_*"]}
+    for options in {}, frequent, {"tables": "big_*"}:
+        eu.replicate(**options), us.replicate(**options)
+    eu.drop("tmp_1"), eu["big_2"].create(numbered(0, 2))
+    with clock_ahead(timedelta(hours=20)):
+        eu.replicate(**frequent), us.replicate(**frequent)
+        assert_missing(eu, us, big_2="not replicated it yet")
+    with clock_ahead(timedelta(days=9)):
+        eu.replicate(**frequent), us.replicate(**frequent)
+        found = missing(eu)
+        assert found.keys() == {"big_1"} and "Site us excludes it" in found["big_1"]
+
+
+@pytest.mark.exhaustive
 def test_options_that_keep_changes_back_and_a_lost_conflict(hosts, caplog):
     eu, us = hosts
     eu["orders"].create(numbered(0, 5), KEYED), eu["tmp_1"].create(numbered(0, 1))
@@ -207,23 +225,22 @@ def test_changes_of_a_third_site_must_arrive_too(spark, tmp_path):
         asia["orders"].sql("UPDATE $t SET v = 'first'"), asia.replicate(), eu.replicate()
         assert_missing(eu, asia), assert_missing(eu, us, orders="lacks changes of site asia")
         us.replicate()
-        eu["orders"].sql("INSERT INTO $t VALUES (7, 'awaited')"), eu.replicate()
+        eu["orders"].sql("INSERT INTO $t VALUES (7, 'awaited'), (8, 'awaited'), (9, 'awaited')"), eu.replicate()
         lake_of_asia, away, done = asia.sites.path("asia"), tmp_path / "away", []
 
         def receive_only_pruned_changes():
-            """ASIA overwrites the awaited row, and so EU removes it from its change set. US then cannot reach ASIA."""
+            """ASIA supersedes the awaited rows, and so EU removes them from its change set. US then cannot reach ASIA."""
             asia.replicate()
-            for value in "second", "third":
-                asia["orders"].sql(f"UPDATE $t SET v = '{value}'"), asia.replicate()
+            asia["orders"].sql("DELETE FROM $t WHERE id > 7", "UPDATE $t SET v = 'second'"), asia.replicate()
             eu.replicate()
             lake_of_asia.rename(away), us.replicate(), away.rename(lake_of_asia)
-            assert (us["orders"].values(), us.problems) == ({0: "first"}, {})
+            assert us["orders"].values() == {0: "first"} and "may lack rows that site asia has changed" in us.problems["orders"]
 
         steps = iter([receive_only_pruned_changes, us.replicate])
         eu.lake.wait_for_tables(
             sites="us", at_most="20m", progress=lambda arrived, _: (done.append(arrived), next(steps, tuple)())
         )
-        assert (done, us["orders"].values()) == ([0, 0, 1], {0: "third", 7: "third"})
+        assert (done, us["orders"].values()) == ([0, 0, 1], {0: "second", 7: "second"}) and not us.problems
 
 
 @pytest.mark.exhaustive

@@ -143,7 +143,7 @@ class Call(BaseModel, frozen=True):
         unmatched: The patterns that matched no table.
         problems: The problems of the tables that have no health of their own, by the name of the table.
         exclude: The patterns that the last call without `--table` has excluded, or None if an earlier release has made it.
-        included: The names among these that a call with `--table` has replicated all the same.
+        included: The patterns that calls with `--table` have replicated all the same, each with the time of a recent one.
     """
 
     at: datetime
@@ -154,7 +154,7 @@ class Call(BaseModel, frozen=True):
     unmatched: list[str] = []
     problems: dict[str, str] = {}
     exclude: list[str] | None = None
-    included: list[str] = []
+    included: dict[str, datetime] = {}
 
 
 class Health(BaseModel, frozen=True):

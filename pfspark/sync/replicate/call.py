@@ -164,7 +164,7 @@ def make_call(request: SchemaRequest, recorder: HealthRecorder, renew: Renew, re
         predecessors = claims.find_predecessors(
             site, request.schema, recorder.health, shared.known.values(), listed or (), request.commands
         )
-        catch_up = CatchUp(shared, folders)
+        catch_up = CatchUp(shared, folders, may_wait=options.wait)
         members = _find_members(request, listed, folders, shared, catch_up, pool, result)
         catch_up.check(request.selects)
         has_tables = bool(members or result.by_table)
@@ -188,7 +188,7 @@ def make_call(request: SchemaRequest, recorder: HealthRecorder, renew: Renew, re
     left_out = {*(each.id for each in shared.of_tables), *(each.sync_id for each in members)} - completed
     if options.verify and not options.dry_run:
         record_verifications(site, {**result.verified, **_verification_of_schema(request, recorder.health, result)}, began)
-    elif not (options.verify or options.is_repair):
+    elif not (options.verify or options.is_repair or options.dry_run):
         call = Call(at=datetime.now(UTC), round=snapshot.row.round if options.pushes else 0, left_out=sorted(left_out))
         sweeps, has_swept = Sweeper(site, request.schema, request.commands, renew).run(folders, recorder.health.sweeps)
         _give_sign_of_life(request, recorder, call, result, sweeps, catch_up.awaited)
@@ -303,9 +303,9 @@ def _give_sign_of_life(
     is_recent = abs(call.at - last.at) < SIGN_OF_LIFE and ignored <= {*last.ignored} and unmatched <= {*last.unmatched}
     changes = {"name": request.schema.shown, "ignored": sorted(ignored), "unmatched": sorted(unmatched), "problems": problems}
     selection = (
-        after_limited_call(last, filter(request.selects, result.by_table))
+        after_limited_call(last, request.tables, call.at)
         if request.tables
-        else after_whole_call(last, request.excluded_patterns, is_recent=is_recent)
+        else after_whole_call(last, request.excluded_patterns, call.at)
     )
     call = call.model_copy(update=changes | selection)
     is_same = is_recent and problems == last.problems and sweeps == recorder.health.sweeps

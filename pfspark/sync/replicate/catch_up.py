@@ -26,13 +26,13 @@ class CatchUp:
         tables: What each selected table waits for, once `check` has run.
     """
 
-    def __init__(self, shared: Shared, folders: Mapping[str, TableFolder]) -> None:
-        """`folders` are those of all tables, before the call adds any replica."""
+    def __init__(self, shared: Shared, folders: Mapping[str, TableFolder], *, may_wait: bool) -> None:
+        """`folders` are those of all tables, before the call adds any replica. Without `may_wait`, nothing is awaited."""
         self._site, self.tables = shared.site, dict[str, Wait]()
         self._is_new = not shared.of_tables or UNKNOWN_TABLES in shared.parent.awaited
         earlier = {*shared.parent.awaited}
         self._unchecked = {name for name, each in folders.items() if self._is_new or name in earlier or each.folder is None}
-        self._folders = folders
+        self._folders, self._may_wait = folders, may_wait
 
     @cached_property
     def _hierarchy(self) -> Wait | None:
@@ -44,7 +44,9 @@ class CatchUp:
 
     def _waits(self, folders: Collection[str]) -> dict[str, Wait]:
         site = self._site
-        return waits(site.current(), site.org, site.name, folders, site.runner.settled_stores) if folders else {}
+        return (
+            waits(site.current(), site.org, site.name, folders, site.runner.settled_stores) if folders and self._may_wait else {}
+        )
 
     @cached_property
     def before_new_tables(self) -> Wait | None:
@@ -80,5 +82,6 @@ class CatchUp:
     def remedy(self, wait: Wait, commands: Commands) -> str:
         """Return the sentences that say how a wait ends, without the last period."""
         if unreachable := [each for each in wait.stores if each in self._unreachable]:
-            return f"Site {' and '.join(unreachable)} cannot be reached. To see why, {commands.of_lake('status')}"
+            cause = f"Site {' and '.join(unreachable)} cannot be reached. To see why, {commands.of_lake('status')}"
+            return f"{cause}. If it is gone for good, pass --no-wait once, which can bring deleted rows back"
         return keep_replicating(commands)

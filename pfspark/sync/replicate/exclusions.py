@@ -3,9 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from datetime import datetime, timedelta
 from fnmatch import fnmatchcase
 
+from pfspark.model.constants import MIN_TIME
 from pfspark.query.syncs.sync_health import Call
+
+INCLUSION_LIFETIME = timedelta(days=8)
+"""How long a call with `--table` overrides the exclusions. Its job may run weekly, or may have been removed."""
+INCLUSION_RENEWAL = timedelta(hours=12)
 
 
 def matches(name: str, pattern: str) -> bool:
@@ -15,22 +21,20 @@ def matches(name: str, pattern: str) -> bool:
 
 def is_excluded(call: Call, name: str) -> bool:
     """Return whether a site's calls exclude the table with a lower-case name."""
-    return name not in call.included and any(matches(name, each) for each in call.exclude or ())
+    return any(matches(name, each) for each in call.exclude or ()) and not any(matches(name, each) for each in call.included)
 
 
-def after_whole_call(last: Call, patterns: Iterable[str], *, is_recent: bool) -> dict[str, list[str]]:
-    """Return the `exclude` and `included` of a call without `--table` that excludes these patterns.
-
-    The included names lapse once the `last` sign of life is no longer recent, in case their job has been removed.
-    """
+def after_whole_call(last: Call, patterns: Iterable[str], now: datetime) -> dict[str, object]:
+    """Return the `exclude` and `included` of a call without `--table` that excludes these patterns."""
     exclude = sorted({*patterns})
-    return {"exclude": exclude, "included": last.included if is_recent and exclude == last.exclude else []}
+    included = {pattern: at for pattern, at in last.included.items() if now - at < INCLUSION_LIFETIME}
+    return {"exclude": exclude, "included": included if exclude == last.exclude else {}}
 
 
-def after_limited_call(last: Call, names: Iterable[str]) -> dict[str, list[str]]:
-    """Return the `exclude` and `included` of a call with `--table` that has covered these names.
+def after_limited_call(last: Call, patterns: Iterable[str], now: datetime) -> dict[str, object]:
+    """Return the `exclude` and `included` of a call whose `--table` has these patterns.
 
     One job can exclude a table that another replicates. Both then leave the same values, so that their idle calls commit nothing.
     """
-    included = {*last.included, *(each for each in names if is_excluded(last, each))}
-    return {"exclude": last.exclude or [], "included": sorted(included)}
+    renewed = {each: now for each in patterns if last.exclude and now - last.included.get(each, MIN_TIME) >= INCLUSION_RENEWAL}
+    return {"exclude": last.exclude or [], "included": last.included | renewed}

@@ -60,7 +60,7 @@ class AwaitedTable:
     @property
     def is_absent(self) -> bool:
         """Whether there is nothing to send: the table did not exist at the start, and no drop of it waits to be sent."""
-        return self.start is None and all(each.is_retired for each in self.report.states)
+        return self.start is None and (self.report.is_excluded or all(each.is_retired for each in self.report.states))
 
     def update(self, view: LakeView) -> None:
         """Take note of this site's latest pass. The table is read only if that may have given a new goal."""

@@ -121,6 +121,8 @@ def _small_ones(manifests: Sequence[Manifest]) -> Sequence[Manifest]:
 def _merge(store: Store, listing: Listing, manifests: Sequence[Manifest], records: Records, state: State) -> None:
     """Replace consecutive change sets of one writer with a single one that lacks their dominated versions, in one commit."""
     evaluator, complete = listing.lookup.evaluator, [each for each in manifests if each in listing.complete]
+    # An incomplete change set that starts earlier has rows that these lack. It may be a rewrite that is still arriving.
+    manifests = [each for each in manifests if each.previous >= min(one.previous for one in complete)]
     schema = listing.schema(complete)
     reader = open_batches(listing, complete, schema)
     versions = materialized(evaluator, reader.versions().node, reader.count)

@@ -36,6 +36,7 @@ from pfspark.query.lookup import Lookup
 from pfspark.query.state import store_state
 from pfspark.rules import change_sets, items
 from pfspark.rules import state as state_rules
+from pfspark.rules.change_sets import START
 from pfspark.spark.data.relation import Columns, Relation
 from pfspark.spark.graph.dag import rule
 from pfspark.spark.graph.pushdown import any_of
@@ -143,7 +144,24 @@ class Listing:
         """Whether the rows with which the `generation` began have arrived: its founder's first change set and inherited ones."""
         if self.generation is None:
             return True
-        return self.has_all_versions({**self.generation.inherits, self.generation.founder: 0})
+        return self.has_inherited_rows and self.has_all_versions({self.generation.founder: 0})
+
+    @property
+    def has_inherited_rows(self) -> bool:
+        """Whether the store has all rows of the change sets that the `generation` inherits.
+
+        A site that has not heard of the generation can prune these in favor of its own versions, which the generation discards.
+        """
+        if (generation := self.generation) is None:
+            return True
+        inherited = (each for each in self.complete if each.writer in generation.inherits)
+        writers, founder = {each.manifest.writer for each in self.sets}, generations.store_of(generation.founder)
+        has_discarded_successors = any(
+            writer not in writers and generations.store_of(writer) != founder and number > generation.seen.get(writer, START)
+            for each in inherited
+            for writer, number in (each.superseded_by or {}).items()
+        )
+        return self.has_all_versions(generation.inherits) and not has_discarded_successors
 
     def has_all_versions(self, numbers: Mapping[str, int]) -> bool:
         """Return whether the store has the versions of some writers without a gap, from their first up to these numbers."""

@@ -70,6 +70,7 @@ _TOKEN = re.compile(
     )""",
     re.VERBOSE | re.DOTALL | re.ASCII,
 )
+_SPACED_TOKEN = re.compile(rf"\s*(?:<=>|>>>|<<|>>|<>|[<>!=]=|\|\|) | {_TOKEN.pattern} | \S", _TOKEN.flags)
 
 
 def is_pure(expression: str, names: Iterable[str]) -> bool:
@@ -106,6 +107,15 @@ def may_depend_on_session(expression: str, schema: StructType) -> bool:
         or (kind == "quoted" and text[1:-1].replace("``", "`") in instants)
         for kind, text in _tokenize(expression.strip()) or ()
     )
+
+
+def with_uniform_spaces(expression: str) -> str:
+    """Return an expression as open-source Delta stores a constraint, with one space between its tokens. Use it only to compare.
+
+    >>> with_uniform_spaces("length(v)<=4  AND v!='a  b'")
+    "length ( v ) <= 4 AND v != 'a  b'"
+    """
+    return " ".join(match[0].strip() for match in _SPACED_TOKEN.finditer(expression))
 
 
 def _tokenize(expression: str) -> list[tuple[str, str]] | None:

@@ -104,7 +104,16 @@ class Layout(BaseModel, frozen=True):
 
     def digests(self) -> dict[str, str]:
         """Return a short hash of each of the `parts`, by which a later pass sees whether a user has changed it."""
-        return {name: digest(value)[:8] for name, value in self.parts().items()}
+        # Engines store the same constraint with different spaces.
+        return {
+            part: _digest(expressions.with_uniform_spaces(value) if is_constraint(part.partition(" ")[2]) else value)
+            for part, value in self.parts().items()
+        }
+
+    def parts_other_than(self, digests: Mapping[str, str]) -> set[str]:
+        """Return the keys of the `parts` that differ from some `digests`. Earlier releases hash a constraint's exact text."""
+        parts = self.parts()
+        return {part for part, value in self.digests().items() if digests.get(part) not in (value, _digest(parts[part]))}
 
     def followed(self) -> Layout:
         """Return the parts that follow an ALTER statement at the source: comments, constraints and defaults."""
@@ -139,6 +148,10 @@ class Layout(BaseModel, frozen=True):
             void_columns=self.void_columns,
             unknown=self.unknown,
         )
+
+
+def _digest(part: object) -> str:
+    return digest(part)[:8]
 
 
 def _is_portable(name: str) -> bool:
@@ -227,9 +240,10 @@ def merged(current: Layout, inherited: Mapping[str, str], source: Layout, schema
         schema: The new portable schema. The parts that belong to other columns are dropped.
     """
     # Take the source's settings, except for unchanged ones that were removed here. Then add those that were changed here.
-    here, there, present, new = current.parts(), source.parts(), current.digests(), source.digests()
-    parts = {key: value for key, value in there.items() if key in here or new[key] != inherited.get(key)}  # a user may remove one
-    parts |= {key: value for key, value in here.items() if present[key] != inherited.get(key)}
+    here, new = current.parts(), source.parts_other_than(inherited)
+    parts = {key: value for key, value in source.parts().items() if key in here or key in new}  # a user may remove one
+    local, differing = current.parts_other_than(inherited), current.parts_other_than(source.digests())
+    parts |= {key: value for key, value in here.items() if key in local or key not in differing}
     layout = source.with_parts(parts)
     arranged = {
         name: tuple(

@@ -250,7 +250,7 @@ def _may_have_unrecorded_rows(plan: Plan, synchronized: Relation | None) -> bool
     state = plan.observed.state
     # The log reaches back to the last pass, and nothing suggests that the sync has written the table since then.
     has_all_writes = state and plan.observed.has_all_commits and not (state.is_in_doubt or plan.unrecorded_write)
-    return synchronized is None and (not has_all_writes or plan.writer.lacks_proof(plan.observed.cursors))
+    return synchronized is None and not has_all_writes
 
 
 def _version_after_unrecorded_pass(plan: Plan) -> int | None:
@@ -295,8 +295,9 @@ def _proven_versions(plan: Plan, versions: Relation, synchronized: Relation | No
     version = None if synchronized is None else _version_after_unrecorded_pass(plan)
     # Convert the Delta version of the `synchronized` rows to the scale on which this table numbers its row versions.
     numbers = [] if version is None else [{"written_cn": version * NUMBERS_PER_COMMIT}]
+    lacks_insertions = not plan.columns.key and any(each.superseded_by is not None for each in plan.incoming)
     return row_decisions.proven_versions(
-        versions.node,
+        row_instances.with_implied_insertions(versions.node) if lacks_insertions else versions.node,
         written=(Relation.empty(struct(ROWS)) if synchronized is None else synchronized).node,
         settings=settings.node,
         written_cn=Relation.of(numbers, "written_cn bigint").node,

@@ -69,6 +69,7 @@ def standing_notices(plan: Plan, state: State | None) -> Iterator[Notice]:
     if state:
         yield from _edits_of_receiver(plan.observed, state)
     yield from _folder_notices(plan)
+    yield from _missing_successors(plan, state) if state and plan.pushes else ()
     yield from state.notices if state else ()
     yield from state.layout_notices if state and plan.pushes else ()
 
@@ -85,6 +86,13 @@ def _edits_of_receiver(observed: Observation, state: State) -> Iterator[Notice]:
             f"changes, {commands.repeat('--refill')}. To send them, {commands.sending_all().repeat()}",
             edits,
         )
+
+
+def _missing_successors(plan: Plan, state: State) -> Iterator[Notice]:
+    """Yield a notice if the table has got pruned change sets, but not yet the versions that supersede their missing rows."""
+    if stores := " and ".join(sorted({*map(generations.store_of, state.superseding)})):
+        cause = f"it may lack rows that site {stores} has changed, because those changes have not arrived"
+        yield f"{cause}. {keep_replicating(plan.observed.request.commands)}", 1
 
 
 def _folder_notices(plan: Plan) -> Iterator[Notice]:

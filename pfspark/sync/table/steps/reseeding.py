@@ -43,12 +43,12 @@ def is_founded_here(observed: Observation) -> bool:
 def has_lost_inherited_rows(observed: Observation) -> bool:
     """Return whether this site has sent a rebuild as a difference to earlier rows, which the folder no longer has.
 
-    A concurrent reseed or drop at another site deletes those rows, even if it then loses to this site's rebuild. No other site
-    can take the table until it is sent again in full.
+    A concurrent reseed, drop or pruning at another site deletes those rows, even if it then loses to this site's rebuild. No
+    other site can take the table until it is sent again in full.
     """
     generation, state = observed.listing.generation, observed.state
     is_own = bool(generation and state and state.generation == generation and is_founded_here(observed))
-    return bool(generation and is_own and not observed.listing.has_all_versions(generation.inherits))
+    return is_own and not observed.listing.has_inherited_rows
 
 
 def follows_drop(state: State | None, generation: Generation | None) -> bool:
