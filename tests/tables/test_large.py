@@ -64,6 +64,16 @@ def test_deletion_without_a_key_reads_few_batches_and_maintenance_keeps_a_base(c
 
 
 @pytest.mark.exhaustive
+def test_many_integer_keys_find_their_rows_and_records(copies, low_thresholds):
+    """A record that was not found would make an edit concurrent with the first copy, and so a conflict."""
+    a, b = first_copy(copies, "id")
+    low_thresholds(BROADCAST_KEYS=100)
+    b.sql("UPDATE $t SET v = 'new' WHERE id % 4 = 0", "DELETE FROM $t WHERE id = -39")
+    assert (b.send(), a.sync()) == ({"pulled": 20, "deleted": 1, "known": 59}, {"pushed": 20, "expunged": 1, "known": 59})
+    assert a.rows() == b.rows() and a.conflicts() == []
+
+
+@pytest.mark.exhaustive
 def test_first_copy_scans_its_source_twice_and_an_updated_row_takes_few_jobs(hosts, spark, monkeypatch):
     """One scan reads only the keys, and the copy is read once to check it. The first update prepares the plans.
 

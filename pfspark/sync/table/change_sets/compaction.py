@@ -17,7 +17,7 @@ from pfspark.sync.table.change_sets.batches import open_batches
 from pfspark.sync.table.change_sets.listing import Listing, list_change_sets, open_folder
 from pfspark.sync.table.change_sets.manifests import Manifest
 from pfspark.sync.table.request import Request
-from pfspark.sync.table.rows.key_filter import KeyFilter, key_filter
+from pfspark.sync.table.rows.key_filter import ALL_KEYS, key_filter
 from pfspark.sync.table.rows.sizing import for_join, is_bulk, materialized
 from pfspark.sync.table.state.pass_state import State
 from pfspark.sync.table.state.records import Records
@@ -127,7 +127,7 @@ def _merge(store: Store, listing: Listing, manifests: Sequence[Manifest], record
     reader = open_batches(listing, complete, schema)
     versions = materialized(evaluator, reader.versions().node, reader.count)
     is_filtered = is_bulk(state.tally.keys) and not versions.is_empty
-    keys = key_filter(evaluator, schema, state.key, versions) if is_filtered else KeyFilter()
+    keys = key_filter(evaluator, schema, state.key, versions) if is_filtered else ALL_KEYS
     # Read the latest record of each of these keys. Keys without a stored record have only their first version, which dominates
     # none.
     relevant = records.current(keys.of_records(records.stored_in(state)), versions)

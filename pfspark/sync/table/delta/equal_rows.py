@@ -21,7 +21,7 @@ from pfspark.storage.delta.quoting import column
 from pfspark.sync.table.delta.user_table import UserTable, as_values
 from pfspark.sync.table.rows import columns
 from pfspark.sync.table.rows.bounds import Bounds, bounded_columns, bounds_of
-from pfspark.sync.table.rows.key_filter import KeyFilter
+from pfspark.sync.table.rows.key_filter import ALL_KEYS
 from pfspark.sync.table.rows.packed_rows import pack
 from pfspark.sync.table.rows.row_identity import RowIdentity
 from pfspark.sync.table.rows.sizing import for_join, lazy, materialized
@@ -49,7 +49,7 @@ def rows_like(evaluator: Evaluator, table: UserTable, listed: Relation) -> tuple
 
 def rows_within(table: UserTable, bounds: Sequence[Bounds]) -> DataFrame:
     """Return the table's rows within some bounds, with their `hash`."""
-    condition = KeyFilter().within(bounds, table.schema).condition(table.key_columns((), [*map(column, table.schema.names)]))
+    condition = ALL_KEYS.within(bounds, table.schema).condition(table.key_columns((), [*map(column, table.schema.names)]))
     rows = as_values(table.declared_rows().where(condition), table.declared_schema)
     return rows.withColumn("hash", F.expr(RowIdentity(table.schema, ()).hash))
 

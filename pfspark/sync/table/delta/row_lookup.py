@@ -49,7 +49,7 @@ def look_up_rows(evaluator: Evaluator, table: UserTable, key: Sequence[str], wan
         found = log_files.attempt(table, lambda: packed(_located_rows(evaluator, table, identity, candidates, wanted)))
         if found:
             return found
-    return packed(as_values(candidates, table.declared_schema))
+    return packed(keys.of_values(as_values(candidates, table.declared_schema), identity))
 
 
 def _skips_too_little(table: UserTable, candidates: DataFrame, keys: int) -> bool:

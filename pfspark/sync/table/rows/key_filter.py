@@ -26,6 +26,7 @@ from pfspark.spark.graph.pushdown import any_of
 from pfspark.sync.table.rows import columns
 from pfspark.sync.table.rows.bounds import Bounds, as_literals, bounded_columns, bounds_of
 from pfspark.sync.table.rows.row_identity import RowIdentity
+from pfspark.sync.table.rows.sizing import BROADCAST_KEYS
 
 MAX_RANGES = 32
 """The number of groups into which the keys are divided. Each becomes a range, so up to this many keys are named exactly."""
@@ -40,11 +41,22 @@ class KeyFilter:
         values: For each range, the lowest and highest value of each key column as SQL literals, by the column's lower-case name.
             Without key columns, these are the `bounds`.
         bounds: The same as text, or None if unknown. Without key columns, they cover only rows that the table already has.
+        many_keys: The keys themselves, if they are too many for the ranges to skip much, but few enough to be broadcast.
     """
 
     texts: Sequence[tuple[str, str]] = ()
     values: Sequence[Mapping[str, tuple[str, str]]] = ()
     bounds: Sequence[Bounds] | None = None
+    many_keys: Sequence[Relation] = ()
+
+    def of_values(self, rows: DataFrame, identity: RowIdentity) -> DataFrame:
+        """Leave out most rows with other keys, if the key is one integer. Comparing that is far cheaper than encoding it."""
+        if not self.many_keys or identity.integer_key is None:
+            return rows
+        keys = union_all(*(each.frame(rows.sparkSession).select("key") for each in self.many_keys))
+        # The column may have been widened since the rows were stored. Null counts as 0 on both sides.
+        wanted = keys.selectExpr("coalesce(try_cast(substr(key, 2) AS BIGINT), 0) AS wanted")
+        return rows.join(F.broadcast(wanted), F.expr(f"coalesce({identity.integer_key}, 0) = wanted"), "left_semi")
 
     def of_records(self, records: Relation) -> Relation:
         """Return the records whose `key` is in one of the ranges."""
@@ -77,6 +89,9 @@ class KeyFilter:
         return KeyFilter(self.texts, [as_literals(each, schema) for each in bounds] if len(bounds) <= MAX_RANGES else (), bounds)
 
 
+ALL_KEYS = KeyFilter()
+
+
 def key_filter(evaluator: Evaluator, schema: StructType, key: Sequence[str], *keys: Relation) -> KeyFilter:
     """Compute a few ranges that include all the encoded keys in some materialized relations, not all of which are empty.
 
@@ -89,7 +104,8 @@ def key_filter(evaluator: Evaluator, schema: StructType, key: Sequence[str], *ke
     literals += [(positions.index(each.position), each.as_text("{}")) for each in bounded]
     # One task ranks them. Groups of many keys seldom end at a gap, so they narrow only the later columns of a key, and otherwise
     # just add comparisons for each row.
-    is_ranked = sum(each.estimated_rows for each in keys) <= (limits.MAX_ROWS if len(names) > 1 else FEW_ROWS)
+    key_count = sum(each.estimated_rows for each in keys)
+    is_ranked = key_count <= (limits.MAX_ROWS if len(names) > 1 else FEW_ROWS)
     found = _ranges(
         *(each.node for each in keys),
         decoded=tuple(identity.decoded_key().values()),
@@ -101,8 +117,9 @@ def key_filter(evaluator: Evaluator, schema: StructType, key: Sequence[str], *ke
     ranges, count = [(row["lows"], row["highs"]) for row in rows if not row["is_text"]], len(names)
     values = [dict(zip(names, zip(lows[:count], highs[:count], strict=True), strict=True)) for lows, highs in ranges]
     bounds = [bounds_of(bounded, lows[count:], highs[count:]) for lows, highs in ranges] if key else None
+    many_keys = keys if FEW_ROWS < key_count <= BROADCAST_KEYS else ()
     # `NULL_KEY` is the encoded form of every key that has a null column.
-    return KeyFilter(texts, () if any(low == NULL_KEY for low, _ in texts) else values, bounds)
+    return KeyFilter(texts, () if any(low == NULL_KEY for low, _ in texts) else values, bounds, many_keys)
 
 
 @rule("is_text boolean, lows array<string>, highs array<string>")

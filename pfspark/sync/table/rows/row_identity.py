@@ -61,6 +61,12 @@ class RowIdentity:
         return f"coalesce(concat({', '.join(parts)}), '{NULL_KEY}')"
 
     @property
+    def integer_key(self) -> str | None:
+        """SQL for the key as a BIGINT, or None unless it is one integer column."""
+        is_integer = [isinstance(each.dataType, INTEGERS) for each in self.key_fields.values()] == [True]
+        return f"CAST({self._values[min(self.key_fields)]} AS BIGINT)" if is_integer else None
+
+    @property
     def hash(self) -> str:
         """SQL for a 64-bit hash of all values of a row."""
         return _hash_of_fields(zip(self._values, self._schema, strict=True), 0)

@@ -29,6 +29,7 @@ from pfspark.sync.table.change_sets.manifests import Manifest, SharedVersion
 from pfspark.sync.table.remedies import AUDIT
 from pfspark.sync.table.rows import columns
 from pfspark.sync.table.rows.bounds import Bounds, overlap
+from pfspark.sync.table.rows.key_filter import KeyFilter
 from pfspark.sync.table.rows.row_identity import RowIdentity
 
 MAX_WIDE_READS = 4
@@ -88,10 +89,13 @@ def batches_within(digests: Mapping[str, Digest], wanted: Sequence[Bounds] | Non
     }
 
 
-def implied_records(evaluator: Evaluator, snapshot: Snapshot, base: Base, hashes: Collection[str], rows: int) -> Relation:
+def implied_records(
+    evaluator: Evaluator, snapshot: Snapshot, base: Base, hashes: Collection[str], rows: int, keys: KeyFilter
+) -> Relation:
     """Derive the records of the keys in some batches of a base, lazily, with the columns of stored records and `step`.
 
-    `hashes` identifies the bodies of these batches, and `rows` estimates their keys. Raise LakeError if a body is missing.
+    `hashes` identifies the bodies of these batches, and `rows` estimates their keys. Those that `keys` rejects may be left out.
+    Raise LakeError if a body is missing.
     """
     bodies, schema = locate_bodies(evaluator, snapshot, hashes, _LOST), columns.parsed(base.columns)
     identity, result = RowIdentity(schema, base.key), struct(f"{row_decisions.RECORD}, step bigint")
@@ -99,7 +103,9 @@ def implied_records(evaluator: Evaluator, snapshot: Snapshot, base: Base, hashes
     def build(spark: SparkSession) -> DataFrame:
         # Decode only the key columns and the row hash. All other fields are the same for every row, and `add_to` adds them.
         decoded = encoding.decode(bodies.frame(spark), schema, [*identity.key_fields], stores_keys=not base.key, fields=["hash"])
-        versions = base.version.add_to(decoded.selectExpr(f"{identity.key} AS key", "hash"), base.writer)
+        versions = base.version.add_to(
+            keys.of_values(decoded, identity).selectExpr(f"{identity.key} AS key", "hash"), base.writer
+        )
         return row_decisions.as_settled_records(versions).withColumn("step", F.lit(base.step).cast("bigint"))
 
     return Relation(build, schema=result, estimated_rows=rows)

@@ -35,6 +35,7 @@ from pfspark.storage.snapshot import Snapshot
 from pfspark.storage.tables import Tables
 from pfspark.sync.table.change_sets.batches import Digest
 from pfspark.sync.table.delta.write_errors import TableChangedError
+from pfspark.sync.table.rows.key_filter import ALL_KEYS, KeyFilter
 from pfspark.sync.table.rows.sizing import is_bulk, listed, materialized
 from pfspark.sync.table.state import bases
 from pfspark.sync.table.state.pass_state import BASE_RECORDS, State
@@ -96,12 +97,14 @@ class Records:
             raise TableChangedError
         return {row["key"]: Digest.model_validate_json(row["state"]) for row in rows}
 
-    def with_implied(self, stored: Relation, state: State | None, batches: Mapping[str, Digest]) -> Relation:
+    def with_implied(
+        self, stored: Relation, state: State | None, batches: Mapping[str, Digest], keys: KeyFilter = ALL_KEYS
+    ) -> Relation:
         """Return the `stored` records together with those that are derived from some `batches` of the state's base."""
         if not (state and state.base and batches):
             return stored
         rows = sum(each.rows for each in batches.values())
-        implied = bases.implied_records(self.evaluator, self.tables.recent_snapshot(), state.base, batches, rows)
+        implied = bases.implied_records(self.evaluator, self.tables.recent_snapshot(), state.base, batches, rows, keys)
         return implied.union(stored.fetched())
 
     def stored_in(self, state: State | None) -> Relation:

@@ -26,7 +26,7 @@ from pfspark.sync.table.change_sets.batches import BatchReader, open_batches
 from pfspark.sync.table.delta.fallbacks import try_read
 from pfspark.sync.table.delta.row_lookup import look_up_rows
 from pfspark.sync.table.rows.bounds import Bounds
-from pfspark.sync.table.rows.key_filter import KeyFilter, key_filter
+from pfspark.sync.table.rows.key_filter import ALL_KEYS, KeyFilter, key_filter
 from pfspark.sync.table.rows.keyless import Multiset, pack_appended, read_multiset
 from pfspark.sync.table.rows.packed_rows import PackedRows
 from pfspark.sync.table.rows.sizing import is_bulk, lazy, materialized, planned, reusable
@@ -87,7 +87,7 @@ def read_inputs(plan: Plan, scope: Scope) -> Inputs:
     observed, evaluator, table = plan.observed, plan.observed.lookup.evaluator, plan.observed.table
     reader, settings = open_batches(observed.listing, plan.incoming, plan.columns.schema), _settings(plan)
     scope, packed, removed = _with_rows_without_key(plan, scope, settings)
-    stored, versions, keys = observed.records.stored_in(observed.state), reader.versions(), KeyFilter()
+    stored, versions, keys = observed.records.stored_in(observed.state), reader.versions(), ALL_KEYS
     # Whether the table's history, or its own change sets, show that it has had versions which the records lack.
     has_proof = plan.unrecorded_write is not None or any(each.writer == plan.writer.label for each in plan.incoming)
     narrows = observed.tally.keys > 0 and not scope.is_full
@@ -164,7 +164,7 @@ def _key_filter(plan: Plan, changed: Relation, versions: Relation, removed: Sequ
     """
     observed = plan.observed
     if not is_bulk(observed.tally.keys) or (changed.is_empty and versions.is_empty):
-        return KeyFilter()
+        return ALL_KEYS
     keys = key_filter(observed.lookup.evaluator, plan.columns.schema, plan.columns.key, changed, versions)
     of_writers = [removed, *(each.removed for each in plan.incoming if each.versions)]
     if any(each is None for each in of_writers):
@@ -189,7 +189,7 @@ def _with_base(plan: Plan, stored: Relation, keys: KeyFilter, count: int) -> tup
     batches = records.base_batches(state) if count and keys.bounds != [] else {}
     read = bases.batches_within(batches, keys.bounds)
     base = state.base.after_pass(listed=plan.observed.listing.complete, keys=count, read=len(read), batches=len(batches))
-    return records.with_implied(stored, state, read), base
+    return records.with_implied(stored, state, read, keys), base
 
 
 def _with_unsent_edits(plan: Plan, scope: Scope, records: Relation) -> Scope | None:

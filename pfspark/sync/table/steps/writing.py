@@ -26,7 +26,7 @@ from pfspark.sync.table.delta.user_table import UserTable, read_table
 from pfspark.sync.table.delta.write_errors import TableChangedError
 from pfspark.sync.table.rows import columns
 from pfspark.sync.table.rows.checksums import Checksum
-from pfspark.sync.table.rows.key_filter import KeyFilter
+from pfspark.sync.table.rows.key_filter import ALL_KEYS, KeyFilter
 from pfspark.sync.table.rows.packed_rows import PackedRows
 from pfspark.sync.table.state.bases import Base
 from pfspark.sync.table.state.pass_state import Intention, State
@@ -72,7 +72,7 @@ def confirm_interrupted_write(observed: Observation) -> None:
     intended, table = observed.progress.unconfirmed, observed.table
     assert intended is not None and table is not None
     require_current(observed)
-    if state := _append_confirmation(observed, table, intended, KeyFilter()):
+    if state := _append_confirmation(observed, table, intended, ALL_KEYS):
         observed.records.remove_obsolete(state)
 
 
