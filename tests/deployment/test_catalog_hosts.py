@@ -56,12 +56,16 @@ def test_wait_reads_the_other_lake_as_a_share(seen):
 
 
 @pytest.mark.exhaustive
-def test_large_tables_store_only_the_records_of_changed_rows(service):
+def test_large_tables_store_only_the_records_of_changed_rows_and_erase_their_values(service):
     seen = run_script(service, "catalog_large_tables.py")
-    assert seen["results"] == [
+    *results, verified_eu, verified_us = seen["results"]
+    assert verified_eu == verified_us and [[*each] for each in verified_us.values()] == [["checksum"]] * 2
+    assert results == [
         {name: {"rows_sent": 100_000} for name in ("keyed", "log")},
         {name: {"rows_written": 100_000} for name in ("keyed", "log")},
         {"keyed": {"rows_sent": 1}, "log": {"rows_sent": 1, "deletions_sent": 1}},
         {"keyed": {"rows_written": 1}, "log": {"rows_written": 1, "rows_removed": 1}},
+        *[{"keyed": {}, "log": {}}] * 2,
     ]
+    assert seen["erasure"] == [[2, 2], [0, 2], [0, 2]]
     assert (seen["differing"], seen["records"]) == ([0, 0], [3, 3])

@@ -263,9 +263,9 @@ def test_rebuild_is_sent_in_full_if_another_site_has_pruned_the_rows_that_it_inh
         assert us["t"].rows() == eu["t"].rows() and len(us["t"].rows()) == 41
 
 
-@pytest.mark.exhaustive
+@pytest.mark.integration
 @pytest.mark.data_loss
-@pytest.mark.parametrize("key", ["id", False])
+@pytest.mark.parametrize("key", [pytest.param("id", marks=pytest.mark.exhaustive), False])
 def test_rejoined_site_does_not_bring_an_erased_row_back(hosts, key):
     """Nothing tells US whether its users have written a row with a key, so that is listed as a conflict."""
     eu, us = hosts
@@ -282,7 +282,7 @@ def test_rejoined_site_does_not_bring_an_erased_row_back(hosts, key):
         assert eu["t"].conflicts() == ([(3, "name-003", "us", False)] if key else [])
 
 
-@pytest.mark.exhaustive
+@pytest.mark.integration
 @pytest.mark.data_loss
 def test_equal_rows_of_two_sites_stay_distinct_after_an_unrecorded_pass_was_pruned(hosts, monkeypatch):
     eu, us = hosts
@@ -299,7 +299,7 @@ def test_equal_rows_of_two_sites_stay_distinct_after_an_unrecorded_pass_was_prun
         assert eu["t"].rows() == us["t"].rows() and [each for each in eu["t"].rows() if each[0] >= 100] == [(200, "equal")] * 2
 
 
-@pytest.mark.exhaustive
+@pytest.mark.integration
 @pytest.mark.data_loss
 def test_merge_does_not_claim_the_rows_of_a_rewrite_that_has_arrived_in_part(pair, monkeypatch):
     """The rewrite covers the first copy, which the merge leaves out because it is large."""
