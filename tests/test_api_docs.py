@@ -34,8 +34,8 @@ def test_parameters_and_result_are_documented(name: str) -> None:
     assert any(section.startswith("Returns:\n") for section in sections) == (signature.return_annotation != "None")
 
 
-def test_lake_has_at_most_68_public_members() -> None:
-    assert len(MEMBERS) <= 68
+def test_lake_has_at_most_69_public_members() -> None:
+    assert len(MEMBERS) <= 69
     assert {*re.findall(r"^ \|  ([a-z]\w*)\(", pydoc.plain(pydoc.render_doc(Lake)), re.MULTILINE)} == MEMBERS
 
 

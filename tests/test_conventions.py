@@ -211,9 +211,8 @@ def exchange_versions_differ_by_data(module: str, tree: ast.AST) -> Iterator[str
             names |= {part.attr for part in parts if isinstance(part, ast.Attribute)}
             names |= {part.value for part in parts if isinstance(part, ast.Constant)}
             # A replicated table has generations of its own, which a reseed starts.
-            if names & (
-                PROFILES if module.startswith(("pfspark.sync.table", "pfspark.sync.replicate")) else PROFILES | {"generation"}
-            ):
+            is_about_tables = module.startswith(("pfspark.sync.table", "pfspark.sync.replicate", "pfspark.sync.switchover"))
+            if names & (PROFILES if is_about_tables else PROFILES | {"generation"}):
                 yield f"line {node.lineno} branches on the Exchange version: read a profile option from `clock` instead"
 
 

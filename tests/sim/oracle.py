@@ -891,8 +891,8 @@ class Simulation:
                 asks[key] = asks.get(key, NONE) | message.asks
             is_responder = message.type == MessageType.STATUS_REQUEST and server.name in message.responders
             if is_responder and message.folder == HIERARCHY and self.policy.catch_up == "at_once":
-                key, replica = (HIERARCHY, message.label), server.replicas[HIERARCHY]
-                if lacking := replica.advertised - replica.reported_by(message.sender)[0]:
+                key, hierarchy = (HIERARCHY, message.label), server.replicas[HIERARCHY]
+                if lacking := hierarchy.advertised - hierarchy.reported_by(message.sender)[0]:
                     asks[key] = asks.get(key, NONE) | lacking
         answers: dict[tuple[str, str], set[Flag]] = {}
         for (folder, requester), requested in asks.items():

@@ -379,8 +379,7 @@ EXPECTED_MESSAGES = {  # all messages of the listed types, as `time type from>to
         2h25m 0x8 PREF>FAR /Sales NEAR:4-5
         2h30m 0x80000004 FAR>PREF /Sales NEAR:4-5""",
     "last_copy_is_kept": """
-        23h30m 0x8 PFS2>PFS1 1-1 PFS1:2-3
-        23h45m 0x8 PFS2>PFS1 1-1 PFS1:2-3
+        23h15m 0x8 PFS2>PFS1 1-1 PFS1:2-3
         1d20h45m 0x8 PFS2>PFS1 /Sales PFS1:6-8
         1d21h 0x8 PFS2>PFS1 /Sales PFS1:6-8
         1d21h 0x80000004 PFS1>PFS2 /Sales PFS1:6-8

@@ -166,7 +166,8 @@ def test_supplied_local_session_has_a_child_with_its_settings(spark: SparkSessio
     supplied = child_session(spark, tuning.BULK_SETTINGS | {custom: "first"})
     settings = supplied.conf.getAll
     child = tuning.session_for_rows(supplied, 0)
-    assert child.conf.getAll == settings | {timestamps: "TIMESTAMP_MICROS"} != settings == supplied.conf.getAll
+    defaults = {timestamps: "TIMESTAMP_MICROS", "spark.sql.maxConcurrentOutputFileWriters": "3"}
+    assert child.conf.getAll == settings | defaults != settings == supplied.conf.getAll
     assert tuning.session_for_rows(supplied, tuning.BULK_ROWS) is tuning.session_for_rows(child, 0) is child
     supplied.conf.set(custom, "second")
     assert tuning.session_for_rows(supplied, 0).conf.get(custom) == "second"

@@ -53,11 +53,11 @@ class Sweeps(BaseModel, frozen=True):
     Attributes:
         due_at: The time of the next one.
         limit_s: The limit of the erasure in seconds during the last one, if there was one.
-        tables: The tables that need watching, by their names in lower case.
+        by_table: The tables that need watching, by their names in lower case.
         overdue: The tables whose erasure is overdue, or cannot be in time.
     """
 
     due_at: datetime
     limit_s: int | None = None
-    tables: dict[str, SweptTable] = {}
+    by_table: dict[str, SweptTable] = {}
     overdue: dict[str, Overdue] = {}

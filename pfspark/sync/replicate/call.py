@@ -201,7 +201,7 @@ def _report_waits(request: SchemaRequest, catch_up: CatchUp, result: CallResult,
     """Give a problem to each table that waits for another site and has none yet, and one to the tables that are still unknown."""
     problems = {
         name: as_problem(request.schema.show(name), f"it {wait.predicate}. {catch_up.remedy(wait, request.commands_for(name))}")
-        for name, wait in catch_up.tables.items()
+        for name, wait in catch_up.by_table.items()
     }
     if wait := catch_up.for_unknown_tables(has_tables=has_tables):
         remedy = catch_up.remedy(wait, request.commands)

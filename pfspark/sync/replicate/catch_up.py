@@ -23,12 +23,12 @@ class CatchUp:
     """What a site waits for during one call.
 
     Attributes:
-        tables: What each selected table waits for, once `check` has run.
+        by_table: What each selected table waits for, once `check` has run.
     """
 
     def __init__(self, shared: Shared, folders: Mapping[str, TableFolder], *, may_wait: bool) -> None:
         """`folders` are those of all tables, before the call adds any replica. Without `may_wait`, nothing is awaited."""
-        self._site, self.tables = shared.site, dict[str, Wait]()
+        self._site, self.by_table = shared.site, dict[str, Wait]()
         self._is_new = not shared.of_tables or UNKNOWN_TABLES in shared.parent.awaited
         earlier = {*shared.parent.awaited}
         self._unchecked = {name for name, each in folders.items() if self._is_new or name in earlier or each.folder is None}
@@ -70,14 +70,14 @@ class CatchUp:
     def check(self, selects: Callable[[str], bool]) -> None:
         """Find what the selected tables wait for. The others stay awaited until a call selects them."""
         names = {self._folders[name].store.root: name for name in self._unchecked if selects(name)}
-        self.tables = {names[folder]: wait for folder, wait in self._waits(names).items()}
+        self.by_table = {names[folder]: wait for folder, wait in self._waits(names).items()}
         self._unchecked -= {*names.values()}
 
     @property
     def awaited(self) -> list[str]:
         """The names that the next call must check."""
         unknown = [UNKNOWN_TABLES] if self._is_new and self._hierarchy else []
-        return sorted({*unknown, *self.tables, *self._unchecked})
+        return sorted({*unknown, *self.by_table, *self._unchecked})
 
     def remedy(self, wait: Wait, commands: Commands) -> str:
         """Return the sentences that say how a wait ends, without the last period."""

@@ -51,8 +51,8 @@ class Sweeper:
         limit = min((each.erase_within for each in replicated.values() if each.erase_within), default=None)
         limit_s, interval = int(limit.total_seconds()) if limit else None, erasure.interval(limit)
         if last is None or last.limit_s != limit_s:
-            tables = last.tables if last and last.limit_s and limit else {}
-            last = Sweeps(due_at=now if limit else now + interval, limit_s=limit_s, tables=tables)
+            tables = last.by_table if last and last.limit_s and limit else {}
+            last = Sweeps(due_at=now if limit else now + interval, limit_s=limit_s, by_table=tables)
         # A sweep that is due too far ahead was scheduled by a wrong clock. One on a rolled-back lake would reuse change numbers.
         is_due = not now < last.due_at <= now + interval and not self.site.runner.is_rolled_back(self.site.org)
         sweeps, has_edits = self._sweep(last, limit, now) if is_due else (last, False)
@@ -72,7 +72,7 @@ class Sweeper:
             copies = self._copies([folder for _, _, folder in group])
             contents = read_contents(self.site.current(), [_position(folder, copies[folder.id]) for _, _, folder in group])
             for name, store, folder in group:
-                earlier, shown = last.tables.get(name, SweptTable(at=now)), self.schema.show(name)
+                earlier, shown = last.by_table.get(name, SweptTable(at=now)), self.schema.show(name)
                 subject = f"Table {shown}: its deleted rows cannot be removed from the lake"
                 try:
                     with completing_errors(shown, self._commands_for(name)), reporting_failures(subject):
@@ -87,7 +87,7 @@ class Sweeper:
                     swept, is_changed = earlier.model_copy(update={"failure": storable(failure)}), True
                 tables |= {name: swept} if swept else {}
                 has_edits |= is_changed
-        return last.model_copy(update={"due_at": _next_sweep(tables.values(), limit, now), "tables": tables}), has_edits
+        return last.model_copy(update={"due_at": _next_sweep(tables.values(), limit, now), "by_table": tables}), has_edits
 
     def _evaluator(self) -> Evaluator:
         return Evaluator(self.site.tables.session, self.site.runner.materializer)
@@ -111,14 +111,14 @@ class Sweeper:
 
     def _check(self, sweeps: Sweeps, names: Collection[str], limit: timedelta, now: datetime, *, is_swept: bool) -> Sweeps:
         """Forget the removals that maintenance has completed, and note the tables whose erasure is overdue."""
-        history, tables = table_creation.retained_history(self.site.tables), sweeps.tables
+        history, tables = table_creation.retained_history(self.site.tables), sweeps.by_table
         if is_swept or any(now - each.since > limit for table in tables.values() for each in table.removals):
             tables = erasure.after_maintenance(self.site, tables, history, postponed_to=sweeps.due_at if is_swept else None)
         overdue = {
             name: Overdue(since=sweeps.overdue[name].since if name in sweeps.overdue else now, problem=storable(problem))
             for name, problem in self._problems(tables, names, limit, history, now)
         }
-        return sweeps.model_copy(update={"tables": tables, "overdue": overdue})
+        return sweeps.model_copy(update={"by_table": tables, "overdue": overdue})
 
     def _problems(
         self, tables: Mapping[str, SweptTable], names: Collection[str], limit: timedelta, history: timedelta, now: datetime
