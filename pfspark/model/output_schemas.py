@@ -568,7 +568,7 @@ verified_at | time? | time of the last `--verify` that could compare its rows
 problems | array<struct<{_SYNC_PROBLEM}>> | why it may differ from the other sites, as in `sync_status` records
 """),
         _record(
-            "table_arrival", "a table of this site, and its copy at another", "tables --peers, tables wait", """
+            "table_arrival", "a table and its copy at another site, as with --peers", "tables, tables wait", """
 org | string | organization name
 store | string | store that has the table
 table | string | name or path of the table, as it was passed
