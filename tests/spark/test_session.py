@@ -177,7 +177,7 @@ def test_supplied_local_session_has_a_child_with_its_settings(spark: SparkSessio
     supplied.conf.unset(custom)
     assert tuning.session_for_rows(supplied, 0) is child, "a job that changes a setting per batch must not collect sessions"
     assert child.conf.get(custom, None) is None
-    supplied.conf.set(timestamps, "INT96")
+    supplied.conf.set(timestamps, "INT96"), supplied.conf.set("spark.sql.maxConcurrentOutputFileWriters", "0")
     assert tuning.session_for_rows(supplied, 0) is supplied
     released = ref(child)
     del supplied, child
