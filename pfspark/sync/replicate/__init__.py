@@ -10,4 +10,7 @@
 | `claims` | Which schema may use a folder, and whether it has moved |
 | `exclusions` | Which tables a site leaves out |
 | `results` | The result of a table |
+
+A *call* synchronizes each table of the schema once with the lake. The docstring of `pfspark.sync.table` defines the other shared
+terms.
 """

@@ -2,10 +2,8 @@
 
 An unchanged table costs one statement, which reads its history. An idle call commits only a sign of life, once an hour.
 
-A *pass* synchronizes one table with its *folder*, the place in the lake that holds the table's replicated rows. It *pulls* (sends
-local edits) and *pushes* (writes received rows to the table). A *member* is a table that has a folder. The *records* are what the
-lake remembers about a table's rows. The schema and each table have a *health*: a stored status row, which `pfspark status`
-reports. A *problem* is a message for the user that names a cause and a remedy.
+A *member* is a table that has a folder. The schema and each table have a health. A *problem* is a message for the user that names
+a cause and a remedy.
 """
 
 from __future__ import annotations

@@ -1,7 +1,6 @@
 """Let only one schema of a store use a folder. Two would exchange their rows as if they were sites.
 
-A *store* is one site's part of the lake, and a schema's *folder* holds its replicated tables there. A *sync* links a schema or a
-table to a folder. Its *health* is its stored status row, whose `target` is the SQL name of that schema or table.
+A schema's folder holds its replicated tables.
 """
 
 from __future__ import annotations

@@ -1,7 +1,6 @@
 """Name a schema of a catalog or a directory of tables, and list what it contains.
 
-The *lake* is the set of Delta tables in which pfspark keeps its own data. It may lie in the schema that is replicated, and must
-then be told apart from the user's tables.
+The lake may lie in the schema that is replicated, and must then be told apart from the user's tables.
 """
 
 from __future__ import annotations

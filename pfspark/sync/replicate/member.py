@@ -1,9 +1,6 @@
 """One table within a call of `replicate`: its share of the lake's reads, its recorded pass and its result.
 
-A *pass* synchronizes the table with its *folder*, where the lake keeps the replicated rows as *change sets* (the rows that one
-pass has sent). To *push* is to write received rows to the table. The *records* and their *state* are what the lake remembers from
-the last pass, and a *health* is the stored status row of a table or a schema. If two sites create a folder for the same table,
-one folder *supersedes* the other, and the table moves to it.
+If two sites create a folder for the same table, one folder *supersedes* the other, and the table moves to it.
 """
 
 from __future__ import annotations

@@ -1,7 +1,6 @@
 """Run `replicate`: one call between two flushes, or calls until it is interrupted.
 
-A *call* synchronizes each table of the schema once with the lake. A *round* exchanges messages with the other sites, and a
-*flush* runs rounds that send without waiting. A *watch* repeats calls. The schema's *health* is its stored status row.
+A *round* exchanges messages with the other sites, and a *flush* runs rounds that send without waiting. A *watch* repeats calls.
 """
 
 from __future__ import annotations

@@ -12,4 +12,6 @@ versions, so that site must then also have the `State.superseding` ones.
 | `sites` | What each site's lake records about them |
 | `goals` | The first step: whether this site has sent a table's commits |
 | `arrivals` | The second step: whether another site has written them |
+
+The docstring of `pfspark.sync.table` defines the shared terms.
 """

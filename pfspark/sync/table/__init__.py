@@ -1,11 +1,64 @@
 """Synchronize a Delta table with a folder, whose items are batches of row versions.
 
-- A *writer* is one table at one store. Its versions are numbered by the versions of that table.
-- A *change set* is the batches that one pass submits together. Its *manifest* is a property of each.
-- The *records* are the lake's table `table_records`. They have a row for each key, and the *state* of the sync.
-- A *base* is a large first copy, whose batches stand in for the records of its keys.
-- Directions are named from the lake's side: a *pull* sends the table's edits to the folder, and a *push* writes the table.
-
 Start reading at `table_pass`, which is the chain of the steps in `steps`. The other packages read and write what the steps work
 on. The decisions about rows are made in `rules.row_decisions`, and those about a whole table in `life`.
+
+This glossary defines the terms that the modules share, including those of `pfspark.sync.replicate` and `pfspark.sync.switchover`.
+
+Syncs and passes:
+
+- The *lake* is the set of Delta tables in which pfspark keeps its own data. A *store* is one site's part of it, and that site's
+  replication endpoint. The site's *incarnation* starts at 1, and rises when it recovers from a loss of its data.
+- A *folder* is the place in the lake that holds the replicated rows of one table, from all sites.
+- A *sync* links a table or a schema at one site to a folder. Its *health* is its stored status row, which `pfspark status`
+  reports, and whose `target` is the SQL name of that table or schema.
+- A *pass* is one run of the sync between the user's Delta table and its folder.
+- Directions are named from the lake's side: a *pull* sends the table's edits to the folder, and a *push* writes those of other
+  sites to the table.
+- The *scope* is the keys that a pass compares. A *decision* says what to send, write and record for one of them.
+- A *waiting* key has a change that an earlier pass could not send or write.
+- A *held* change is not applied until an administrator gives a *verdict*, which approves or rejects it.
+- A *notice* is a message for the user, with the number of rows that it concerns.
+
+In the folder:
+
+- A *version* of a row is one state of it, or its deletion. The *winner* of a key is the version that all sites keep.
+- A *writer* is one table at one store, as a sender. It numbers its row versions in ascending order, by the versions of that
+  table.
+- A *change set* is the row versions that a writer sends together, in one pass. It is stored as *batches*, which are items of the
+  folder. Its *manifest* describes it, and is a property of each batch.
+- A batch's *body* is its rows as one compressed Arrow stream, and is found by its hash.
+- A *first copy* is a table's initial load, which is sent as one change set.
+- A *generation* is the change sets since a reseed. Its *founder* is the writer that has started it.
+
+Between passes:
+
+- The *records* remember each key's row as it was last synchronized: its hash and its winning version. They are stored in the
+  lake's table `table_records`, under the *pair*, which is the ID of the table, the store and the folder.
+- The *state* is the checkpoint that a pass stores with the records: the table version and the replicated changes that it has
+  processed. Its *cursor* for a writer is the number up to which the table has processed that writer's versions.
+- A *step* of the records or the state is the increasing number of the pass that wrote them. It is unrelated to `steps`.
+- A pass stores its records and its state as *intended* before it writes the table, and *confirms* them afterwards. They *count*
+  only if the write has committed.
+- A *marker* is the unique text in each commit of a pass, by which the sync finds its own commits in the table's history.
+- A *base* is a large first copy, whose batches stand in for the records of its keys.
+
+The three repairs:
+
+- A *reseed* replaces the replicated rows, and the tables of all other sites, with one site's table. It starts a new generation.
+- A *refill* overwrites this site's table with the replicated rows.
+- A *reset* forgets what was synchronized, and merges both sides.
+
+Tables and rows:
+
+- A *portable* schema has only the names and types of columns, without nullability, collations, lengths or VOID columns.
+- Its `value_names` are the positional names `c0`, `c1`, ... that the columns have while rows are processed. They cannot collide
+  with the columns that a pass adds.
+- The column `key` is the *encoded key*: a row's key columns as one string.
+- A *layout* is what a table has besides the names and types of its columns: partitioning, clustering, properties, comments,
+  defaults and constraints.
+- The *source* is the table that first filled the folder, or has reseeded it. A *copy* is a table that has its definition from the
+  sync.
+- *Bounds* are the lowest and highest values of some columns in a set of rows, by which batches and files are skipped.
+- The *feed* is Delta's change data feed.
 """

@@ -8,9 +8,7 @@
 4. A rebuild stays a rebuild until it is sent or undone. The state keeps it as its `unsent_rebuild`.
 5. A verdict covers only what was listed. `steps.verdicts` binds it to that.
 
-A *pass* is one run of the sync. The *folder* holds the replicated rows, and the *records* remember what was last synchronized
-here. The *copies* are the tables of the other sites, and a *reseed* replaces them with this one. A *refill* overwrites this table
-with the replicated rows, and a *reset* merges both. A *held* change waits for an administrator's approval or rejection.
+The *copies* here are the tables of the other sites.
 """
 
 from __future__ import annotations

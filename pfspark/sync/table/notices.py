@@ -1,6 +1,6 @@
 """What a pass over a table tells its caller: the numbers of rows, and notices about those that it has left out.
 
-A *pass* is one run of the table's sync. A *notice* says why it has not replicated some rows, and how many.
+A notice says why the pass has not replicated some rows, and how many.
 """
 
 from __future__ import annotations

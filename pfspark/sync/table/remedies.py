@@ -1,7 +1,6 @@
 """Build the commands with which the messages about a table end. They work when they are pasted, in any directory.
 
-There are three *repairs*. A *reseed* replaces the tables of the other sites with this one, a *refill* overwrites this one with
-the replicated rows, and a *reset* merges both. A *remedy* is the part of a message that says what to do next.
+A *remedy* is the part of a message that says what to do next.
 """
 
 from __future__ import annotations

@@ -1,10 +1,4 @@
-"""What stays the same in all passes of a table's sync.
-
-A *pass* is one run of the sync between the user's Delta table and its *folder*, which holds the replicated rows. The *records*
-remember each key's row as it was last synchronized. A *reseed* replaces the tables of all other sites with one site's, and starts
-a new *generation* of the replicated rows. A *marker* is the text by which the sync finds its own commits in the table's history.
-A *store* is a site's replication endpoint, and the *lake* is the set of Delta tables in which pfspark keeps its data.
-"""
+"""What stays the same in all passes of a table's sync."""
 
 from __future__ import annotations
 

@@ -10,16 +10,20 @@ be killed at any point:
 4. It checks that commit and confirms the records. If it does not get to that, the next pass looks for the commit in the table's
    history, and confirms the records or discards them.
 
-Only holds, the creation of an empty copy, the removal of constraints and the completion of an interrupted pass change anything
-before `_carry_out`.
+`sending` does the first of these. `writing` does the others, and discards an abandoned write before any of them. `writing` and
+`altering` then complete the table's layout. Finally, `_carry_out` deletes obsolete change sets (`rewriting`), compacts the folder
+(`compaction`), removes obsolete records and replaces the list of held changes.
 
-A *pass* is one run of the sync between the user's Delta table and its *folder*, which holds the replicated rows. The *records*
-remember each key's row as it was last synchronized. The *state* is the checkpoint that a pass stores: the table version and the
-replicated changes that it has processed. A *change set* is the row versions that a site sends in one pass, and its *manifest*
-describes it. A *reseed* replaces the tables of all other sites with this one. A *refill* overwrites this table with the
-replicated rows. A *reset* forgets what was synchronized, and merges both sides. To *pull* is to send this table's edits, and to
-*push* is to write those of other sites to it. A *held* change is not applied until an administrator gives a *verdict*, which
-approves or rejects it. A *layout* is a table's definition apart from its columns, such as its partitioning and properties.
+Before `_carry_out`, only these change anything:
+
+- `writing` completes an interrupted pass: it confirms its write, or finishes its layout.
+- `moves` transfers the records of a table that has moved.
+- `interventions` lists or clears held changes, and stores an unsent rebuild in the state. Through `drops` it announces a drop or
+  retires the table, and through `rivals` it withdraws a rejected rebuild.
+- `_create_with_layout` creates an empty copy.
+- `altering` drops the constraints and defaults that the source has dropped or changed, and notes that in the state first.
+- `replacement` lists a held replacement.
+- `unfit_parts` drops the inherited constraints that the incoming rows violate at this site.
 """
 
 from __future__ import annotations

@@ -1,8 +1,6 @@
 """Run the sync of a table: one pass, or passes whenever a side has changed.
 
-A *pass* is one run of the sync, which exchanges the table's changes with its *folder*, where the replicated rows are kept. A
-*watching* sync keeps running, and makes a pass after each change. A *reseed* replaces the tables of the other sites with this
-one.
+A *watching* sync keeps running, and makes a pass after each change.
 """
 
 from __future__ import annotations

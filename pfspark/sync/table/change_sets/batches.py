@@ -1,9 +1,6 @@
 """Read the versions of change sets from their batches, and turn versions into the edits that post a change set.
 
-A *version* is one state of a row, or its deletion. A *writer* is one table at one site. A *change set* is the versions that a
-writer sends together, and its *manifest* describes it. It is stored as *batches*: items in the lake, each with a compressed
-*body* that is found by its hash. A *first copy* is a table's initial load. Values are in the columns `c0`, `c1`, ... of a
-*portable* schema, which has only names and types.
+Values are in the columns `c0`, `c1`, ... of a portable schema.
 """
 
 from __future__ import annotations

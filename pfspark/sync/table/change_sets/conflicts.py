@@ -1,7 +1,6 @@
 """List the versions of a table's rows that have lost a conflict. This reads the batches, so it needs no pass.
 
-If two sites edit a row concurrently, one version wins everywhere. The other stays in the *batches*, the blocks of row versions in
-the table's *folder* in the lake. A *pass* is a synchronization of the table.
+If two sites edit a row concurrently, one version wins everywhere. The other stays in the batches of the table's folder.
 """
 
 from __future__ import annotations

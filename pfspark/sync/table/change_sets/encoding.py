@@ -1,11 +1,8 @@
 """The body of a batch: an Arrow IPC stream, compressed with Zstandard.
 
-Its columns are the `VERSION_COLUMNS` and the table's `value_names`. A deletion has only its key columns. If the table has
-none, the `key` of each version follows as a last column. Python never converts a
-value, so each arrives exactly. The functions that the executors run are closures that need only PyArrow, and not pfspark.
-
-A *batch* is a block of replicated row *versions*, each of which is one state of a row or its deletion. The `value_names` are the
-positional names `c0`, `c1`, ... of the table's columns.
+Its columns are the `VERSION_COLUMNS` and the table's `value_names`. A deletion has only its key columns. If the table has none,
+the `key` of each version follows as a last column. Python never converts a value, so each arrives exactly. The functions that the
+executors run are closures that need only PyArrow, and not pfspark.
 """
 
 from __future__ import annotations

@@ -5,10 +5,6 @@ deletion marks for the rows that the reseed has removed.
 
 If a table is created again with the same definition, and only its own site has written it, the new generation *extends* the last
 one instead. It inherits that site's change sets, and begins with the rows that differ from them.
-
-A *folder* holds the replicated rows of one table, and a *reseed* replaces them with those of one site's table. A *writer* is one
-table at one site (*store*), and numbers its row versions. A *change set* is the versions that it sends together. A table's
-*cursors* give, for each writer, the number up to which it has applied them.
 """
 
 from __future__ import annotations

@@ -1,9 +1,5 @@
 """List the change sets that a store has in some folders.
 
-A *store* is one site's part of the lake, and a *folder* holds the replicated rows of one table. A *writer* is one table at one
-store. A *change set* is the row versions that it sends together, stored as items called *batches* and described by a *manifest*.
-A *generation* is the change sets since a reseed, which restarts replication from the table of its *founder*.
-
 Each post or deletion of a batch is a *change*, numbered by the store that made it (its *origin*). Two shortcuts keep a listing
 small. *Settled* changes, such as those of deleted batches, are never read again. A *summary* has the range of change numbers of a
 complete change set, of which only the first batch is then read.

@@ -1,8 +1,6 @@
 """The manifest, which describes a change set and is a property of each of its batches.
 
-A *writer* is one table at one site (*store*), and numbers its row versions. A *change set* has its versions above `previous`, up
-to `number`, and is stored as *batches*. A table's *cursor* for a writer is the number up to which it has applied them. A
-*generation* begins with a reseed, which replaces the replicated rows with those of one site's table.
+A change set has its writer's versions above `previous`, up to `number`.
 """
 
 from __future__ import annotations

@@ -1,8 +1,6 @@
 """The checks that refuse a pass before it has changed anything.
 
-A *pass* synchronizes a table with its *folder*, where the lake keeps the rows of all sites. The *state* is what the last pass has
-recorded. Each error suggests commands: a *reseed* replaces the other sites' tables with this one, and a *refill* replaces this
-table with the replicated rows.
+Each error suggests commands, such as a reseed or a refill.
 """
 
 from __future__ import annotations

@@ -1,7 +1,6 @@
 """The rows that a table should have according to its folder, which a verification compares with those that it has.
 
-The *folder* is where the lake keeps every site's row versions, in *change sets*. The *winner* of a key is the version that all
-sites keep. A key is *contested* if it may have several versions, so that its winner must be computed.
+A key is *contested* if it may have several versions, so that its winner must be computed.
 """
 
 from __future__ import annotations

@@ -4,8 +4,7 @@ The comparison uses no record, no change feed and no stored hash. It first compa
 then the single rows of the buckets that differ. Only if it finds differences does it ask what the next pass would send or write,
 because such a pending change is the one excuse for a difference.
 
-The *folder* is where the lake keeps every site's row versions, in *batches*. A *pass* synchronizes the table with it, and leaves
-*records* and a *state* of what it has seen. A *digest* is a 128-bit hash of a row's values, computed only here.
+A *digest* is a 128-bit hash of a row's values, computed only here.
 """
 
 from __future__ import annotations

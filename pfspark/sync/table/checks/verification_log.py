@@ -1,6 +1,6 @@
 """Record the results of `--verify` in the table `sync_verifications`, from which `pfspark status` reports them.
 
-That table has a row for each *sync*, which is a replicated table or schema at one site.
+That table has a row for each sync.
 """
 
 from __future__ import annotations

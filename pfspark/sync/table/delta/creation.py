@@ -1,8 +1,4 @@
-"""Create an empty copy of a table with the source's layout, or with as much of it as this Spark can create.
-
-A *layout* is what a table has besides the names and types of its columns: partitioning, clustering, properties, comments and
-constraints. A *portable schema* has only these names and types, without nullability, collations or lengths.
-"""
+"""Create an empty copy of a table with the source's layout, or with as much of it as this Spark can create."""
 
 from __future__ import annotations
 

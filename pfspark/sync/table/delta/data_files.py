@@ -2,8 +2,7 @@
 
 The callers fall back to a query of the table if a catalog keeps its files to itself.
 
-A table's `schema` is *portable*: it has names and types, but no nullability, collations or lengths. Rows are returned with the
-positional column names `c0`, `c1`, ... (`value_names`).
+A table's `schema` is portable, and rows are returned under its `value_names`.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Find the rows of a table without a key that equal some given rows, such as those that its change feed lists.
 
-Equal rows have equal values, so only the part of the table within the *bounds* of the given rows is read. These are the lowest
-and highest values of some columns, with which Delta can skip files. Rows have the positional column names `c0`, `c1`, ...
+Equal rows have equal values, so only the part of the table within the bounds of the given rows is read. The columns of the rows
+have their `value_names`.
 """
 
 from __future__ import annotations

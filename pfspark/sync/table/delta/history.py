@@ -1,7 +1,6 @@
 """Read the commits of a user's Delta table, and recognize a commit that an earlier pass has seen.
 
-A *pass* is one synchronization of the table. Each commit that a pass writes carries a *marker*, a unique text that starts with
-`MARKER_PREFIX`, by which it is told from the commits of users.
+A commit of a pass is told from those of users by its marker, which starts with `MARKER_PREFIX`.
 """
 
 from __future__ import annotations

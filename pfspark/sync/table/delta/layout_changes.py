@@ -1,8 +1,6 @@
 """Give an existing table a layout with ALTER statements, as far as this Spark allows.
 
-A *layout* is what a table has besides the names and types of its columns: partitioning, clustering, properties, comments,
-defaults and constraints. A *portable schema* has only these names and types. `current` is the layout that the table has, and
-`wanted` the one that it should get.
+`current` is the layout that the table has, and `wanted` the one that it should get.
 """
 
 from __future__ import annotations

@@ -1,8 +1,4 @@
-"""The layout of a table: what a new copy gets besides the names and types of its columns.
-
-That is its partitioning, clustering, properties, comments, defaults and constraints. The names and types alone are the *portable
-schema*, which leaves out the columns of the type VOID. The *source* is the table that a copy was made from.
-"""
+"""The layout of a table: what a new copy gets besides the names and types of its columns."""
 
 from __future__ import annotations
 

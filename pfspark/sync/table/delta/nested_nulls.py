@@ -1,6 +1,6 @@
 """Write to columns that forbid nulls inside them: in the fields of a struct, the elements of an array or the values of a map.
 
-The replicated rows have *portable* types, in which everything can be null. The table's own types are the *declared* ones.
+The replicated rows have portable types, in which everything can be null. The table's own types are the *declared* ones.
 """
 
 from __future__ import annotations

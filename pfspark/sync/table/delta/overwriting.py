@@ -1,8 +1,7 @@
 """Replace all rows and columns of a user's table in one commit. Its name, its history, its properties and its grants stay.
 
-A *layout* is what a table has besides the names and types of its columns, such as partitioning and constraints. `current` and
-`present` are the table's layout and columns now, and `wanted` and `schema` those that it should get. The new rows have the
-positional column names `c0`, `c1`, ... (`value_names`).
+`current` and `present` are the table's layout and columns now, and `wanted` and `schema` those that it should get. The columns of
+the new rows have their `value_names`.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Read the rows that a user's table has for some keys, and as little else as its layout allows.
 
-The column `key` is a row's key columns, encoded as one string. Rows are returned with the positional column names `c0`, `c1`, ...
-(`value_names`). The *candidates* are the table's rows within some ranges that include the wanted keys.
+Rows are returned under their `value_names`. The *candidates* are the table's rows within some ranges that include the wanted
+keys.
 """
 
 from __future__ import annotations

@@ -1,7 +1,6 @@
 """Add and widen the columns of a user's table, and find out what Delta requires for that.
 
-When another site adds or widens a column, this table must follow before it can take the replicated rows. A *portable schema* has
-only the names and types of columns, without nullability, collations or lengths.
+When another site adds or widens a column, this table must follow before it can take the replicated rows.
 """
 
 from __future__ import annotations

@@ -1,11 +1,7 @@
 """Write the rows of a pass to a user's Delta table in one commit: create it, merge into it or append to it.
 
-A DataFrame of *writes* has a `key`, the hash of the row that the table is `expected` to have, `is_removal`, and the `value_names`
-of the folder's schema. Each commit carries a *marker*, by which the sync finds it in the table's history.
-
-A *pass* is one synchronization of the table. `key` is the key columns encoded as one string, and `expected` is null for an
-insertion. The `value_names` are the positional column names `c0`, `c1`, ... of the replicated (*folder's*) schema. That schema is
-*portable*: it has names and types, but no nullability, collations or lengths.
+A DataFrame of *writes* has a `key`, the hash of the row that the table is `expected` to have (null for an insertion),
+`is_removal`, and the `value_names` of the folder's portable schema. Each commit carries a marker.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """The statements with which a user takes a table back to the version of the last pass.
 
-A *pass* is one synchronization of the table. Error messages print these statements as a way to undo a later change.
+Error messages print these statements as a way to undo a later change.
 """
 
 from __future__ import annotations

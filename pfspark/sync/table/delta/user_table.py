@@ -1,8 +1,6 @@
 """Read a user's Delta table: its identity, its rows and its change feed.
 
-A *pass* is one synchronization of the table, and leaves *records* and a *state* in the lake. A *portable schema* has only the
-names and types of columns, without nullability, collations, lengths or VOID columns. Rows are usually returned with the
-positional column names `c0`, `c1`, ... (`value_names`), which cannot collide with the columns that a pass adds.
+Rows are usually returned under the `value_names` of a portable schema.
 """
 
 from __future__ import annotations

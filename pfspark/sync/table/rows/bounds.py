@@ -2,9 +2,6 @@
 
 A bound is hexadecimal text that sorts like the value. It therefore needs no type to be stored, sent or compared, and a peer's
 bound cannot be anything but a number. Long strings are cut, which keeps their order.
-
-A *pass* is one synchronization of a table, and a *batch* is a block of replicated rows in the lake. The `value_names` of a schema
-are the positional names `c0`, `c1`, ... that its columns have during a pass.
 """
 
 from __future__ import annotations

@@ -1,9 +1,6 @@
 """The columns of a replicated table, and how those of different sites are combined.
 
 Names are compared without regard to case and order. Nullability, collations and lengths are local constraints, and do not travel.
-
-A schema without them, and without VOID columns, is *portable*. While rows are processed, their columns have the positional names
-`c0`, `c1`, ... (`value_names`).
 """
 
 from __future__ import annotations

@@ -2,8 +2,7 @@
 
 A join on the encoded key skips nothing, because no file has statistics about it.
 
-The *encoded key* is the column `key`: a row's key columns as one string. The *records* are the lake's rows about each key of a
-table, and are stored by that string. *Bounds* are the lowest and highest values of columns, as sortable hexadecimal text.
+The records are stored by the encoded key. Bounds are given as sortable hexadecimal text.
 """
 
 from __future__ import annotations

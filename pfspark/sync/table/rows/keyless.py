@@ -1,8 +1,8 @@
 """Read the rows of a table without a key, with the keys that `rules.row_instances` gives them.
 
 Each inserted row is an *instance*, and gets the synthetic key `PREFIX/HASH/POSITION`. Its `position` numbers the rows that have
-the same hash. The prefix names the *writer* (this table at this site) and the *change set* (the rows that it sends together). The
-table does not store these keys, but the lake's *records* do. Values are in the columns `c0`, `c1`, ...
+the same hash. The prefix names the writer and the change set. The table does not store these keys, but the records do. Values are
+in the columns `c0`, `c1`, ...
 """
 
 from __future__ import annotations

@@ -2,9 +2,6 @@
 
 They are kept in the encoding of batches. Unlike a checkpoint or a scratch table, that holds every type and name exactly, and a
 few rows come back with the query that reads them.
-
-A *pass* is one synchronization of a table, and a *batch* is a block of rows as one compressed Arrow stream, its `body`. The
-`value_names` are the positional names `c0`, `c1`, ... of the columns of a *portable* schema, which has only names and types.
 """
 
 from __future__ import annotations

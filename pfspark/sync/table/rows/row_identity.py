@@ -3,8 +3,6 @@
 Both are stored, so they must never change. They are also the same before and after a type is widened, and the hash depends
 neither on the order or the case of columns nor on columns that are null. A change of the schema therefore changes no row.
 Neither does the session's time zone or its policy for formatting dates.
-
-A *portable schema* has only the names and types of columns. Its `value_names` are the positional names `c0`, `c1`, ...
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Choose how to compute and join the rows of a pass by their number, which ranges from one to a whole table.
 
-A *pass* is one synchronization of a table. A `Relation` wraps rows that are lazy or materialized, with an estimate of their
-number, by which the `Evaluator` chooses how to run a query. A *graph node* is a lazy DataFrame that the evaluator runs.
+A `Relation` wraps rows that are lazy or materialized, with an estimate of their number, by which the `Evaluator` chooses how to
+run a query. A *graph node* is a lazy DataFrame that the evaluator runs.
 """
 
 from __future__ import annotations

@@ -1,12 +1,8 @@
 """Let the batches of a first copy stand in for its records.
 
 After a first copy, the record of each key only repeats its one version. Such records are not stored. The state names that change
-set as its *base*, and a key without a stored record gets the one that its batch implies. The records list the batches with their
+set as its base, and a key without a stored record gets the one that its batch implies. The records list the batches with their
 bounds, so a pass decodes only those that can have its keys. That list also keeps `maintain` from deleting their bodies.
-
-A *first copy* is a table's initial load, sent as one *change set* of *batches* (blocks of rows, each with a stored *body*). A
-*record* is what the lake remembers about one key between *passes* (synchronizations), and the *state* is its summary of the last
-pass. *Bounds* are the lowest and highest values in a batch. A *step* numbers the pass that wrote a record.
 """
 
 from __future__ import annotations

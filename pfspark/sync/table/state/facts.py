@@ -1,8 +1,7 @@
 """Derive what `pfspark syncs list` shows about a table from the result of a pass.
 
-A *pass* synchronizes the table with its *folder* in the lake, and leaves a *state* with running counts. It *pushes* if it may
-write received rows to the table. The *facts* are for display: the row and conflict counts, the key, the time of the last pass
-that had work, and since when the table is behind the other sites.
+The *facts* are for display: the row and conflict counts, the key, the time of the last pass that had work, and since when the
+table is behind the other sites. The state keeps running counts.
 """
 
 from __future__ import annotations

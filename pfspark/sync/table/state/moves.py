@@ -1,10 +1,8 @@
 """Let a table keep its records when it is moved, or when its name changes only in letter case.
 
-Records belong to a *pair*, which includes the table's name. They are therefore copied to the pair of the new name.
+Records belong to a pair, which includes the table's name. They are therefore copied to the pair of the new name.
 
-The *records* are what the lake remembers about a table's rows, and a pair is the ID of a table, a *store* (site) and the *folder*
-with its replicated rows. A *sync* links the table to that folder. Its *health* is its stored status row, whose `target` is the
-table's SQL name. `renew` extends the caller's lock.
+`renew` extends the caller's lock.
 """
 
 from __future__ import annotations

@@ -1,13 +1,10 @@
 """Read and write the rows of `table_records` that belong to one table, store and folder.
 
 A pass appends its records together with its state, in one commit. If it also writes the user's table, that state is only
-*intended*. The commit in the user's table then decides whether the records count: it carries the state's `marker`.
+intended. The commit in the user's table then decides whether the records count: it carries the state's `marker`.
 
-A *pass* is one synchronization of the table with its *folder*, where the lake keeps the replicated rows. A *record* has one key's
-row hash and winning version. A *state* is one JSON row that says how far the pass has come. Both are stored under the *pair*, the
-ID of the table, store and folder, and under the pass's *step*, an increasing number. A key's latest record is *current*, and
-supersedes its others. A *base* is a large first copy, whose batches of rows stand in for the records of its keys. It is unrelated
-to the `base_step`, up to which the periodic merging of records leaves them alone.
+The state is one JSON row. It is stored like the records, under the pair and the pass's step. A key's latest record is *current*,
+and supersedes its others. The `base_step`, up to which the periodic merging of records leaves them alone, is unrelated to a base.
 """
 
 from __future__ import annotations

@@ -15,9 +15,22 @@
 | `deletion_limit`, `write_limits` | The same, without held deletions and rows that the table cannot take |
 | `values` | The rows to send and to write |
 | `next_state` | The state that holds afterwards |
-| `sending`, `writing`, `altering` | The only steps that change the folder or the table |
+| `sending`, `writing`, `altering` | The changes to the folder, the table and the records |
 | `confirmation` | The state after the write, and any rows that it has altered |
 | `reporting`, `advice` | The notices and the warnings |
 
-The docstring of the parent package defines the terms.
+Only these steps write:
+
+| Module | Writes |
+|---|---|
+| `sending` | The folder: a change set with the table's edits |
+| `writing` | The table's rows, columns and layout, the records and the state |
+| `altering` | The table's layout, and the state |
+| `unfit_parts` | The table: it drops inherited constraints that do not fit this site |
+| `replacement` | The list of held changes |
+| `interventions` | The list of held changes, and the state. It uses `drops` and `rivals`. |
+| `drops` | The folder, to announce a drop, and the records and the state, to retire the table |
+| `rivals` | The folder: a change set that withdraws a rejected rebuild |
+
+`table_pass` lists the writes outside the steps. The docstring of the parent package defines the terms.
 """

@@ -1,9 +1,4 @@
-"""Warn about properties of a table that do not stop a pass, but make later ones slow or unsafe.
-
-A *pass* is one run of the sync between the user's Delta table and its *folder*, which holds the replicated rows. A *reseed*
-replaces the tables of all other sites with this one. To *pull* is to send this table's edits, and to *push* is to write those of
-other sites to it. A *layout* is a table's definition apart from its columns, such as its partitioning and properties.
-"""
+"""Warn about properties of a table that do not stop a pass, but make later ones slow or unsafe."""
 
 from __future__ import annotations
 

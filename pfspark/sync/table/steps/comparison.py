@@ -1,7 +1,7 @@
 """Compare a table as a whole with the replicated rows, without using its records.
 
-The *records* remember each key's row as it was last synchronized. They are of no use once a table was rebuilt or is to be
-replaced. The *decisions* of such a replacement have one entry per replicated key, and say which row to write for it.
+The records are of no use once a table was rebuilt or is to be replaced. The decisions of such a replacement have one entry per
+replicated key, and say which row to write for it.
 """
 
 from __future__ import annotations

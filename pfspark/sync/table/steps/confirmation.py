@@ -1,8 +1,7 @@
 """Check the sync's own write against what it intended, and confirm its records.
 
-The *records* remember each key's row as it was last synchronized, and the *state* is the checkpoint stored with them. A pass (one
-run of the sync) stores both as *intended* before it writes the table, and *confirms* them afterwards. A row is *altered* if the
-table has stored other values than the sync wrote. It gets a corrected record, so that it is not sent as a user's edit.
+A row is *altered* if the table has stored other values than the sync wrote. It gets a corrected record, so that it is not sent as
+a user's edit.
 """
 
 from __future__ import annotations

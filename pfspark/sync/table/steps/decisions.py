@@ -1,12 +1,6 @@
 """Decide what a pass sends, writes and records for each key, and count the results. The rules are in `row_decisions`.
 
-A *pass* is one run of the sync between the user's Delta table and its *folder*, which holds the replicated rows. The *records*
-remember each key's row as it was last synchronized. A *decision* says what to send, write and record for one key. The *winner* is
-the version of its row that all sites keep. A *waiting* key has a change that an earlier pass could not send or write. A *base* is
-a large first copy, whose stored batches of rows stand in for one record per key.
-
-The *scope* is the keys that a pass compares. A *first copy* has no records yet, and rows on only one side. A key is *settled* if
-nothing remains to be sent or written for it.
+A first copy has no records yet, and rows on only one side. A key is *settled* if nothing remains to be sent or written for it.
 """
 
 from __future__ import annotations

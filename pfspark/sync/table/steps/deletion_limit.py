@@ -1,11 +1,5 @@
 """Hold back the deletions that suggest a mistake, and carry out an administrator's verdict on them (`sync.control.holds`).
 
-A *pass* is one run of the sync between the user's Delta table and its *folder*, which holds the replicated rows. The *records*
-remember each key's row as it was last synchronized. A *decision* says what to send, write and record for one key. The *winner* is
-the version of its row that all sites keep. A *held* change is not applied until an administrator gives a *verdict*, which
-approves or rejects it. A *reseed* replaces the tables of all other sites with this one. A *refill* overwrites this table with the
-replicated rows.
-
 Deletions are limited separately in each direction: `Wait.PULL` stands for those that this site sends, and `Wait.PUSH` for those
 that it receives.
 """

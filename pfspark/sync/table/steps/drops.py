@@ -1,10 +1,4 @@
-"""Replicate the drop of a table, once an administrator has approved it. No table is ever dropped for a user.
-
-A *pass* is one run of the sync between the user's Delta table and its *folder*, which holds the replicated rows. The *records*
-remember each key's row as it was last synchronized. The *state* is the checkpoint that a pass stores: the table version and the
-replicated changes that it has processed. A *reseed* replaces the tables of all other sites with one site's, and starts a new
-*generation* of the replicated rows.
-"""
+"""Replicate the drop of a table, once an administrator has approved it. No table is ever dropped for a user."""
 
 from __future__ import annotations
 

@@ -1,8 +1,6 @@
 """Find out what has happened to a table since its records were written, from its log alone.
 
-The *records* remember each key's row as it was last synchronized. Their *state* is the checkpoint of the last pass (one run of
-the sync), with the Delta ID, the version and the schema that the table had then. A *marker* is the text by which the sync finds
-its own commits in the table's history.
+The state has the Delta ID, the version and the schema that the table had at the last pass.
 """
 
 from __future__ import annotations

@@ -1,12 +1,6 @@
 """Read what a pass compares for each key: the table's row, the incoming row versions and the record.
 
-A *pass* is one run of the sync between the user's Delta table and its *folder*, which holds the replicated rows. The *records*
-remember each key's row as it was last synchronized. A *change set* is the row versions that a site sends in one pass, and its
-*manifest* describes it. A *writer* is one site's table as a sender, and numbers its row versions in ascending order. A *waiting*
-key has a change that an earlier pass could not send or write. A *base* is a large first copy, whose stored batches of rows stand
-in for one record per key.
-
-The *scope* is the keys that the pass compares. A table without a key gets a generated key for each row.
+A table without a key gets a generated key for each row.
 """
 
 from __future__ import annotations

@@ -1,10 +1,5 @@
 """Carry out the actions of `life` that exchange no rows: holding, announcing a drop, retiring, waiting and refusing.
 
-A *pass* is one run of the sync between the user's Delta table and its *folder*, which holds the replicated rows. The *records*
-remember each key's row as it was last synchronized. A *held* change is not applied until an administrator gives a *verdict*,
-which approves or rejects it. A *reseed* replaces the tables of all other sites with this one. A *notice* is a message for the
-user, with the number of rows that it concerns.
-
 Each action takes the `Ruling`, which has what the pass has observed and decided about the table, and the `Supervisor`, which has
 the pass's log, the list of held changes and the renewal of the sync's lease.
 """

@@ -1,6 +1,5 @@
 """Choose the key with which a table is replicated: when it is new to its folder, and when it is reseeded.
 
-The *folder* holds the table's replicated rows, and a *reseed* replaces them, and the tables of all other sites, with this table.
 A key is a tuple of column names. The empty tuple means that the table is replicated without a key, and None that no key is
 specified.
 """

@@ -1,7 +1,6 @@
 """Find out whether a table has a layout to announce, or one to follow.
 
-The *source* is the table that first filled the folder, or has reseeded it. It *announces* its layout in a change set, and again
-after each change. A *copy* is a table that has its definition from the sync. It *follows* the `Layout.followed` parts.
+The source *announces* its layout in a change set, and again after each change. A copy *follows* the `Layout.followed` parts.
 """
 
 from __future__ import annotations

@@ -1,12 +1,4 @@
-"""Gather the facts about a table as a whole, from which `life.next_action` decides. Rows are read only if it asks for that.
-
-A *pass* is one run of the sync between the user's Delta table and its *folder*, which holds the replicated rows. The *records*
-remember each key's row as it was last synchronized. The *state* is the checkpoint that a pass stores: the table version and the
-replicated changes that it has processed. A *reseed* replaces the tables of all other sites with one site's, and starts a new
-*generation* of the replicated rows. A *refill* overwrites this table with the replicated rows. A *marker* is the text by which
-the sync finds its own commits in the table's history. A *held* change is not applied until an administrator gives a *verdict*,
-which approves or rejects it. The *incarnation* starts at 1, and rises when the site recovers from a loss of its data.
-"""
+"""Gather the facts about a table as a whole, from which `life.next_action` decides. Rows are read only if it asks for that."""
 
 from __future__ import annotations
 

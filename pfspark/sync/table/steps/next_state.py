@@ -1,14 +1,4 @@
-"""Compute the state that holds once the decisions of a pass are carried out.
-
-A *pass* is one run of the sync between the user's Delta table and its *folder*, which holds the replicated rows. The *records*
-remember each key's row as it was last synchronized. The *state* is the checkpoint that a pass stores: the table version and the
-replicated changes that it has processed. A *change set* is the row versions that a site sends in one pass, and its *manifest*
-describes it. A *writer* is one site's table as a sender, and numbers its row versions in ascending order. A *cursor* is the
-number up to which this site has processed a writer's versions. A *reseed* replaces the tables of all other sites with one site's,
-and starts a new *generation* of the replicated rows. A *base* is a large first copy, whose stored batches of rows stand in for
-one record per key. A *waiting* key has a change that an earlier pass could not send or write. A *layout* is a table's definition
-apart from its columns, such as its partitioning and properties.
-"""
+"""Compute the state that holds once the decisions of a pass are carried out."""
 
 from __future__ import annotations
 

@@ -1,16 +1,4 @@
-"""Observe both sides without reading a row: the table's log, the state of the records and the folder's change sets.
-
-A *pass* is one run of the sync between the user's Delta table and its *folder*, which holds the replicated rows. The *records*
-remember each key's row as it was last synchronized. The *state* is the checkpoint that a pass stores: the table version and the
-replicated changes that it has processed. A *change set* is the row versions that a site sends in one pass, and its *manifest*
-describes it. A *writer* is one site's table as a sender, and numbers its row versions in ascending order. A *cursor* is the
-number up to which this site has processed a writer's versions. A *reseed* replaces the tables of all other sites with one site's,
-and starts a new *generation* of the replicated rows. A *reset* forgets what was synchronized, and merges both sides. A *marker*
-is the text by which the sync finds its own commits in the table's history. A *store* is a site's replication endpoint, and the
-*lake* is the set of Delta tables in which pfspark keeps its data.
-
-A pass stores its state as *intended* before it writes the table. That state *counts* only if the write has committed.
-"""
+"""Observe both sides without reading a row: the table's log, the state of the records and the folder's change sets."""
 
 from __future__ import annotations
 

@@ -1,11 +1,5 @@
 """Find the reasons for which a pass must wait for a table, for rows or for a backfill.
 
-A *pass* is one run of the sync between the user's Delta table and its *folder*, which holds the replicated rows. The *records*
-remember each key's row as it was last synchronized. A *reseed* replaces the tables of all other sites with this one. A *refill*
-overwrites this table with the replicated rows. A *writer* is one site's table as a sender, and numbers its row versions in
-ascending order. A *notice* is a message for the user, with the number of rows that it concerns. A *store* is a site's replication
-endpoint, and the *lake* is the set of Delta tables in which pfspark keeps its data.
-
 A *backfill* fetches the changes that a site has missed. The option `wait` is on unless the user passes --no-wait.
 """
 

@@ -1,14 +1,4 @@
-"""Plan a pass before any row is read: its key, its columns, and the change sets that it applies.
-
-A *pass* is one run of the sync between the user's Delta table and its *folder*, which holds the replicated rows. The *records*
-remember each key's row as it was last synchronized. The *state* is the checkpoint that a pass stores: the table version and the
-replicated changes that it has processed. A *change set* is the row versions that a site sends in one pass, and its *manifest*
-describes it. A *writer* is one site's table as a sender, and numbers its row versions in ascending order. A *reseed* replaces the
-tables of all other sites with one site's, and starts a new *generation* of the replicated rows. To *pull* is to send this table's
-edits, and to *push* is to write those of other sites to it. A *waiting* key has a change that an earlier pass could not send or
-write. A *held* change is not applied until an administrator gives a *verdict*, which approves or rejects it. A *layout* is a
-table's definition apart from its columns, such as its partitioning and properties.
-"""
+"""Plan a pass before any row is read: its key, its columns, and the change sets that it applies."""
 
 from __future__ import annotations
 

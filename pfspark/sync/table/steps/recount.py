@@ -2,9 +2,8 @@
 
 Equal rows have equal values, so a count within the bounds of the removed rows is exact.
 
-Such a table can have equal rows, so the sync gives each row a generated key, and the *records* remember the hash of each key's
-row. The feed does not say which of several equal rows was removed, so all of them are read again. *Bounds* are the lowest and
-highest values of some columns, with which Delta can skip files.
+Such a table can have equal rows, so the sync gives each row a generated key, and the records remember the hash of each key's row.
+The feed does not say which of several equal rows was removed, so all of them are read again.
 """
 
 from __future__ import annotations

@@ -1,15 +1,6 @@
 """Prepare the replacement of a table with the replicated one. It is held if it would discard rows that only this site has.
 
-A *pass* is one run of the sync between the user's Delta table and its *folder*, which holds the replicated rows. The *records*
-remember each key's row as it was last synchronized. The *state* is the checkpoint that a pass stores: the table version and the
-replicated changes that it has processed. A *reseed* replaces the tables of all other sites with one site's, and starts a new
-*generation* of the replicated rows. A *refill* overwrites this table with the replicated rows. A *writer* is one site's table as
-a sender, and numbers its row versions in ascending order. A *layout* is a table's definition apart from its columns, such as its
-partitioning and properties. A *held* change is not applied until an administrator gives a *verdict*, which approves or rejects
-it. A *notice* is a message for the user, with the number of rows that it concerns.
-
-The *source* is the table whose rows and layout replace this one's. The *former state* is this table's last one before the
-replacement.
+The source's rows and layout replace this table's. The *former state* is this table's last one before the replacement.
 """
 
 from __future__ import annotations

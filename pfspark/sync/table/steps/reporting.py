@@ -1,12 +1,4 @@
-"""Describe what a pass over a table leaves out.
-
-A *pass* is one run of the sync between the user's Delta table and its *folder*, which holds the replicated rows. The *records*
-remember each key's row as it was last synchronized. A *change set* is the row versions that a site sends in one pass, and its
-*manifest* describes it. A *refill* overwrites this table with the replicated rows. A *held* change is not applied until an
-administrator gives a *verdict*, which approves or rejects it. A *notice* is a message for the user, with the number of rows that
-it concerns. A *store* is a site's replication endpoint, and the *lake* is the set of Delta tables in which pfspark keeps its
-data.
-"""
+"""Describe what a pass over a table leaves out."""
 
 from __future__ import annotations
 

@@ -1,15 +1,7 @@
 """Relate a table's records to the generations of its folder, and move a pass into the generation in which it works.
 
-A *pass* is one run of the sync between the user's Delta table and its *folder*, which holds the replicated rows. The *records*
-remember each key's row as it was last synchronized. The *state* is the checkpoint that a pass stores: the table version and the
-replicated changes that it has processed. A *reseed* replaces the tables of all other sites with one site's, and starts a new
-*generation* of the replicated rows. A *change set* is the row versions that a site sends in one pass, and its *manifest*
-describes it. A *writer* is one site's table as a sender, and numbers its row versions in ascending order. A *cursor* is the
-number up to which this site has processed a writer's versions. A *marker* is the text by which the sync finds its own commits in
-the table's history. The *incarnation* starts at 1, and rises when the site recovers from a loss of its data.
-
-The *founder* is the writer that has started a generation. A generation *extends* the last one if it *inherits* its change sets
-and sends only the rows that differ, so that unchanged copies need not be replaced.
+A generation extends the last one if it inherits its change sets and sends only the rows that differ (see `generations`), so that
+unchanged copies need not be replaced.
 """
 
 from __future__ import annotations

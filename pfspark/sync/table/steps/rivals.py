@@ -3,11 +3,6 @@
 Each site sends the difference to the same former rows, and equal insertions of two sites stay distinct. Merging both would
 therefore double every row that they have changed.
 
-A *pass* is one run of the sync between the user's Delta table and its *folder*, which holds the replicated rows. A *change set*
-is the row versions that a site sends in one pass, and its *manifest* describes it. A *writer* is one site's table as a sender,
-and numbers its row versions in ascending order. A *cursor* is the number up to which this site has processed a writer's versions.
-A *reseed* replaces the tables of all other sites with one site's, and starts a new *generation* of the replicated rows.
-
 An *overwrite* here is any rebuild that is sent as ordinary edits.
 """
 

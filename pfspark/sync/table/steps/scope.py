@@ -1,11 +1,4 @@
-"""Choose the keys that a pass compares: those that users have changed and those that wait, or else all.
-
-A *pass* is one run of the sync between the user's Delta table and its *folder*, which holds the replicated rows. The *records*
-remember each key's row as it was last synchronized. The *state* is the checkpoint that a pass stores: the table version and the
-replicated changes that it has processed. A *waiting* key has a change that an earlier pass could not send or write.
-
-The *scope* is the keys that are compared. The *feed* is Delta's change data feed.
-"""
+"""Choose the keys that a pass compares: those that users have changed and those that wait, or else all."""
 
 from __future__ import annotations
 

@@ -1,11 +1,4 @@
-"""Submit the table's edits to the folder, as one change set.
-
-A *pass* is one run of the sync between the user's Delta table and its *folder*, which holds the replicated rows. A *change set*
-is the row versions that a site sends in one pass, and its *manifest* describes it. A *writer* is one site's table as a sender,
-and numbers its row versions in ascending order. A *reseed* replaces the tables of all other sites with one site's, and starts a
-new *generation* of the replicated rows. A *held* change is not applied until an administrator gives a *verdict*, which approves
-or rejects it. A *layout* is a table's definition apart from its columns, such as its partitioning and properties.
-"""
+"""Submit the table's edits to the folder, as one change set."""
 
 from __future__ import annotations
 

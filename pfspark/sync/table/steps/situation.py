@@ -7,14 +7,6 @@ these. A row that still differs is paired with an equal version if there is one,
 
 A pass that was killed after it had sent needs no recovery. The next one finds that change set above its own cursor, unless
 it has been pruned since.
-
-A *pass* is one run of the sync between the user's Delta table and its *folder*, which holds the replicated rows. The *records*
-remember each key's row as it was last synchronized. The *state* is the checkpoint that a pass stores: the table version and the
-replicated changes that it has processed. A *change set* is the row versions that a site sends in one pass, and its *manifest*
-describes it. A *writer* is one site's table as a sender, and numbers its row versions in ascending order. A *cursor* is the
-number up to which this site has processed a writer's versions. A *reseed* replaces the tables of all other sites with one site's,
-and starts a new *generation* of the replicated rows. A *marker* is the text by which the sync finds its own commits in the
-table's history. The *incarnation* starts at 1, and rises when the site recovers from a loss of its data.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Read what users have changed in a table since the last pass, from its data files or from its change feed.
 
-The *feed* is Delta's change data feed. It only says where to look: it is checked against the commits, and no value that is sent
-comes from it. Both readers return None if there is no feed or if it is in doubt, and all rows must then be compared.
+The feed only says where to look: it is checked against the commits, and no value that is sent comes from it. Both readers return
+None if there is no feed or if it is in doubt, and all rows must then be compared.
 """
 
 from __future__ import annotations

@@ -1,11 +1,6 @@
 """Give the decisions of a pass their values: the table's for the rows to send, and those of batches for the rows to write.
 
-A *pass* is one run of the sync between the user's Delta table and its *folder*, which holds the replicated rows. A *decision*
-says what to send, write and record for one key. The *winner* is the version of its row that all sites keep. A *change set* is the
-row versions that a site sends in one pass, and its *manifest* describes it. A *writer* is one site's table as a sender, and
-numbers its row versions in ascending order.
-
-Decisions have only keys and hashes. The column values are in the table, or in the *batches* in which change sets are stored. A
+Decisions have only keys and hashes. The column values are in the table, or in the batches in which change sets are stored. A
 version is identified by its writer (`origin`) and its number (`cn`). The *heads* of a key are its winner and, where they can
 supply a column that it lacks, the versions that have lost to it.
 """

@@ -1,7 +1,6 @@
 """Leave out the rows that the table cannot take as they are, so that the others arrive.
 
-A *decision* says what to send, write and record for one key in a *pass*, which is one run of the sync. A key that is left out
-*waits*: it is reported to the user, and a later pass can still write it.
+A key that is left out waits: it is reported to the user, and a later pass can still write it.
 """
 
 from __future__ import annotations

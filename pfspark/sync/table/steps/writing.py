@@ -1,14 +1,8 @@
 """Write the table and the records, in an order that a later pass can complete or undo.
 
-A *pass* is one run of the sync between the user's Delta table and its *folder*, which holds the replicated rows. The *records*
-remember each key's row as it was last synchronized. The *state* is the checkpoint that a pass stores: the table version and the
-replicated changes that it has processed. A *marker* is the text by which the sync finds its own commits in the table's history. A
-*base* is a large first copy, whose stored batches of rows stand in for one record per key. A *layout* is a table's definition
-apart from its columns, such as its partitioning and properties.
-
 The records and the state are stored in another Delta table, so they cannot be committed together with the rows. A pass first
-stores them as *intended*, then writes the user's table, and then *confirms* them. An intended state whose write has not committed
-is *abandoned*.
+stores them as intended, then writes the user's table, and then confirms them. An intended state whose write has not committed is
+*abandoned*.
 """
 
 from __future__ import annotations
