@@ -9,6 +9,9 @@
 | `discovery` | The schema and its tables |
 | `claims` | Which schema may use a folder, and whether it has moved |
 | `exclusions` | Which tables a site leaves out |
+| `missing_schema` | Whether an absent schema may have had tables |
+| `sweep`, `folder_sweep` | The removal of superseded rows from all folders, and from one |
+| `erasure` | The schedule by which deleted values leave the lakes |
 | `results` | The result of a table |
 
 A *call* synchronizes each table of the schema once with the lake. The docstring of `pfspark.sync.table` defines the other shared
