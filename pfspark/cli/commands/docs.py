@@ -22,9 +22,9 @@ from pfspark.model.units import did_you_mean
 TOPIC_GROUPS = {
     "Start": ("index", "concepts", "tutorial"),
     "Tables and DataFrames": ("replicate", "switchover", "rebuilds", "table-sync", "erasure", "dataframes"),
-    "Deploy": ("deployment", "databricks", "hosts", "two-sites"),
+    "Deploy": ("deployment", "databricks", "hosts"),
     "Inspect": ("time-travel", "troubleshooting", "scenarios"),
-    "Files and mail": ("directories", "imap", "synchronization", "documents", "mail-archives", "outlook"),
+    "Files and mail": ("directories", "imap", "mail-archives", "outlook"),
     "Operate": ("operations", "recovery", "upgrades"),
     "Reference": ("python-api", "configuration", "lake-tables", "performance"),
     "Contribute": ("architecture", "testing"),
@@ -34,16 +34,19 @@ TOPICS = tuple(topic for topics in TOPIC_GROUPS.values() for topic in topics)
 FORMER_TOPICS = {
     "backups": "recovery",
     "benchmarks": "performance",
+    "documents": "directories",
     "event-logs": "troubleshooting",
     "import-export": "mail-archives",
-    "large-files": "documents",
+    "large-files": "directories",
     "mail-export": "mail-archives",
     "outlook-items": "outlook",
     "permissions": "directories",
     "search": "mail-archives",
     "spark-submit": "deployment",
     "sql": "time-travel",
+    "synchronization": "directories",
     "tables": "lake-tables",
+    "two-sites": "hosts",
 }
 """Topics that keep working although their page was renamed or merged, and the page that each prints."""
 _GROUP_LINES = tuple(f"{group}: {', '.join(topics)}" for group, topics in TOPIC_GROUPS.items())
