@@ -248,7 +248,7 @@ class DataFrameQueries:
             org: Limit the result to this organization. Required with other filters if the lake has several.
             bodies: Add the column `body`, verified against `hash`. It is null for a deleted item, and for an item of a
                 scenario, which has no hash. If a body is missing or corrupt, the action that reads it fails and names the item.
-                For a file above 64 MiB, `body` is null too, and the column `blocks` lists its parts (`pfspark docs documents`).
+                For a file above 64 MiB, `body` is null too, and the column `blocks` lists its parts (`pfspark docs directories`).
             since: Return only the items that changed after this round, up to and including `as_of`. 0 returns all items. Prefer
                 a `token` of `rounds` to a number, which a lake that was restored from a backup uses again.
 

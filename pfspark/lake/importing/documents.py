@@ -33,7 +33,7 @@ class Documents:
 
         The tree is compared with the store's items and pending edits. A changed file becomes a new version of its item. The edits
         are committed all or none, after the new folders. The executors read the files, so they need access to them. See
-        `pfspark docs documents`.
+        `pfspark docs directories`.
 
         Args:
             directory: Root of the tree.

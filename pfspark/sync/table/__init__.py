@@ -51,6 +51,8 @@ The three repairs:
 
 Tables and rows:
 
+- A *rebuild* is a user's statement that defines a table again, such as `CREATE OR REPLACE`. An *overwrite* only replaces all its
+  rows.
 - A *portable* schema has only the names and types of columns, without nullability, collations, lengths or VOID columns.
 - Its `value_names` are the positional names `c0`, `c1`, ... that the columns have while rows are processed. They cannot collide
   with the columns that a pass adds.

@@ -183,7 +183,11 @@ def _hash_of_fields(fields: Iterable[tuple[str, T.StructField]], depth: int) -> 
 
 
 def _hash_arguments(value: str, kind: T.DataType, depth: int) -> str:
-    """Return arguments of `xxhash64` that are all null for null, and otherwise identify the value."""
+    """Return arguments of `xxhash64` that are all null for null, and otherwise identify the value.
+
+    A whole number is hashed as a BIGINT and midnight as a DATE, so that widening keeps the hash. Such types yield two arguments,
+    of which `xxhash64` skips the null one.
+    """
 
     def of_element(element: str, element_type: T.DataType) -> str:
         return f"{element} IS NULL, {_hash_arguments(element, element_type, depth + 1)}"

@@ -94,7 +94,7 @@ def plan_replacement(observed: Observation, decisions: Decisions) -> Replacement
     else:
         comparison = compare(table, decisions, by_key=True)
     current = layouts.read_layout(table)
-    if observed.action is Action.ADOPT:
+    if observed.action is Action.ADOPT:  # it equals the replicated table already, and keeps its own layout
         return Replacement(table, current, current, [], comparison, keeps_rows=True)
     source, omitted = layouts.trusted(observed.listing.layout or current, schema)
     wanted = _interrupted_layout(observed) or layouts.merged(current, _inherited(observed, table, current), source, schema)

@@ -93,7 +93,7 @@ def _are_records_outdated(observed: Observation, writer: Writer) -> bool:
         return True
     if state is None:
         return bool(writer.change_sets)
-    if writer.lacks_proof(state.cursors):
+    if writer.lacks_proof(state.cursors):  # a killed pass has sent versions, which have been pruned since
         return True
     is_write_in_doubt = state.is_in_doubt or (abandoned is not None and not observed.has_all_commits)
     return is_write_in_doubt or state.incarnation != observed.incarnation or state.writer != writer.label
