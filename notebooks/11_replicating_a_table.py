@@ -2,8 +2,8 @@
 # MAGIC %md
 # MAGIC # Replicating a table
 # MAGIC
-# MAGIC You will learn to keep a Delta table equal at two sites that both write to it: through an outage, a conflict and a mistake
-# MAGIC that `RESTORE` undoes. Each site has its own schema and its own lake. See `pfspark docs replicate`.
+# MAGIC You will learn to keep a Delta table equal at two sites that both write to it: through an outage and its backfill, a
+# MAGIC conflict, and a mistake that `RESTORE` undoes. Each site has its own schema and its own lake. See `pfspark docs replicate`.
 
 # COMMAND ----------
 
@@ -26,6 +26,7 @@ requirement = f"{checkout}[pictures]"
 # COMMAND ----------
 
 import tempfile
+import time
 from pathlib import Path
 
 from pfspark import cntext
@@ -55,10 +56,16 @@ else:
 # MAGIC
 # MAGIC A call of `replicate` receives what the other site has sent, makes a *pass* over each table of the schema, and sends. A pass
 # MAGIC turns a table's changes into batches of rows, and writes those of the other site. Paris has no table yet, so it gets one.
+# MAGIC
+# MAGIC A site waits some minutes before it requests a missing batch. This notebook shortens that timeout to a second.
 
 # COMMAND ----------
 
-organization = {"profile": "modern", "hosts": {site: {"lake": location} for site, location in locations.items()}}
+organization = {
+    "profile": "modern",
+    "policy": {"backfill_timeouts_local": ["1s", "15m", "1h"], "backfill_timeouts_remote": ["1s", "1h", "4h"]},
+    "hosts": {site: {"lake": location} for site, location in locations.items()},
+}
 lakes = {site: Lake.create(location, spark) for site, location in locations.items()}
 for site, lake in lakes.items():
     lake.apply(organization, host=site)
@@ -85,33 +92,75 @@ copied
 # MAGIC ## Write at both sites during an outage
 # MAGIC
 # MAGIC While the link is down, neither site receives from the other. Both keep working, and both change the price of the desk.
+# MAGIC
+# MAGIC A site that merely cannot read its peer gets the waiting messages later. This outage is worse: Paris runs a round as
+# MAGIC `disconnected`, so Redmond's message is lost.
 
 # COMMAND ----------
 
 spark.sql(f"UPDATE {tables['redmond']} SET price = 130 WHERE sku = 'desk'")
-spark.sql(f"INSERT INTO {tables['redmond']} VALUES ('shelf', 80)")
 spark.sql(f"UPDATE {tables['paris']} SET price = 110 WHERE sku = 'desk'")
 spark.sql(f"DELETE FROM {tables['paris']} WHERE sku = 'lamp'")
 replicate("redmond")
+lakes["paris"].run(flush=True, disconnected=["paris"])
 replicate("paris", rounds=False)
 apart = prices()
-held = {
-    site: lake.state().where(f"folder = '/sales/products' AND store = '{site}'").first()["applied"]
-    for site, lake in lakes.items()
-}
-show(picture({site: cntext.parse(applied) for site, applied in held.items()}, title="The batches of the table in the outage"))
 apart
 
 # COMMAND ----------
 # MAGIC %md
-# MAGIC ## Catch up, and list the conflict
+# MAGIC ## See the outage as a gap
+# MAGIC
+# MAGIC A table replicates like any public folder: each batch has a change number, and each message includes its sender's set of
+# MAGIC change numbers (CNSet). When the link is back, Redmond adds a shelf. That message shows Paris that it lacks an earlier
+# MAGIC batch, and Paris records the gap in its backfill array.
+
+# COMMAND ----------
+
+
+def cnsets(title: str) -> dict[str, dict[str, str]]:
+    """Plot and return the batches that each site has applied, and those that it knows to be missing."""
+    states = {site: lake.state(store=site, folder="/sales/products").first() for site, lake in lakes.items()}
+    applied, missing = ({site: cntext.parse(state[name]) for site, state in states.items()} for name in ("applied", "missing"))
+    show(picture(applied, missing, title=title))
+    return {site: {"applied": state["applied"], "missing": state["missing"]} for site, state in states.items()}
+
+
+spark.sql(f"INSERT INTO {tables['redmond']} VALUES ('shelf', 80)")
+replicate("redmond")
+lakes["paris"].run(flush=True)  # Paris is connected again
+with_gap = cnsets("The batches of the table after the outage")
+with_gap
+
+# COMMAND ----------
+# MAGIC %md
+# MAGIC ## Backfill the gap
+# MAGIC
+# MAGIC After the timeout, Paris requests the missing range, Redmond responds, and Paris applies the batch. The table is not
+# MAGIC copied again. Paris's `backfill` table records the detection of the gap (`heard`) and the request (`asked`).
+
+# COMMAND ----------
+
+time.sleep(2)  # let the timeout expire
+replicate("paris", "redmond", "paris")
+backfilled = cnsets("The batches of the table after backfill")
+backfill = lakes["paris"].sql("""
+    SELECT step, origin, cn_min, cn_max, of AS source
+    FROM backfill JOIN folder_paths USING (org, store, folder)
+    WHERE path = '/sales/products' ORDER BY round, attempt
+""")
+backfill_steps = backfill.toPandas()
+backfill_steps
+
+# COMMAND ----------
+# MAGIC %md
+# MAGIC ## List the conflict
 # MAGIC
 # MAGIC The new shelf and the deleted lamp merge. For the desk, the later commit wins at both sites. The other version is listed until
 # MAGIC somebody changes that row again.
 
 # COMMAND ----------
 
-replicate("paris", "redmond")
 merged = prices()
 conflicts = lakes["redmond"].row_conflicts("redmond", "/sales/products").toPandas()
 conflicts

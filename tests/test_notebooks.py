@@ -64,6 +64,14 @@ def test_why_notebook_explains_and_predicts_backfill(spark: SparkSession) -> Non
     assert [" ".join(trace.text).replace("<br>", " ") for trace in namespace["trace_plot"].data if trace.text] == [
         "numbered sent", "lost", "heard", "asked", "arrived answered", "arrived applied",
     ]  # fmt: skip
+    assert namespace["gaps_by_hand"] == [("PFS1", 3, 7)]
+    ranking = namespace["ranking"][["peer", "cost", "offered"]].values.tolist()
+    assert ranking == [["PFS3", 5, 3], ["PFS1", 10, 5], ["PFS2", 10, 5]]
+    assert namespace["requests_by_hand"] == [("PFS1", "PFS1", 6, 7), ("PFS3", "PFS1", 3, 5)]
+    assert namespace["gap_history"][["received", "missing"]].values.tolist() == [
+        ["PFS1:1-2,PFS1:8-8,PFS2:1-1,PFS3:1-1", "PFS1:3-7"],
+        ["PFS1:1-8,PFS2:1-1,PFS3:1-1", ""],
+    ]
 
 
 @pytest.mark.exhaustive
@@ -110,6 +118,10 @@ def test_table_notebook_merges_an_outage_and_undoes_a_mistake(spark: SparkSessio
     assert [*namespace["merged"].values()] == [*namespace["restored"].values()] == [merged] * 2
     assert [*namespace["mistaken"].values()] == [dict.fromkeys(merged, 0)] * 2
     assert namespace["conflicts"][["sku", "price", "_store"]].values.tolist() == [["desk", 130, "redmond"]]
+    assert namespace["with_gap"]["paris"] == {"applied": "paris:1,redmond:1:3", "missing": "redmond:2"}
+    steps = namespace["backfill_steps"].values.tolist()
+    assert steps == [["heard", "redmond", 2, 2, None], ["asked", "redmond", 2, 2, "redmond"]]
+    assert [*namespace["backfilled"].values()] == [{"applied": "paris:1,redmond:1-3", "missing": ""}] * 2
 
 
 def test_every_notebook_has_goals_and_two_exercises() -> None:
