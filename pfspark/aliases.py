@@ -64,18 +64,34 @@ _MOVED_INTO_SUBPACKAGE = {
         "pairing", "patterns", "renames", "run", "sources", "spellings", "summaries", "survey", "sync_pass", "target",
     ),
     "sync.table.delta": (
-        "creation", "data_files", "expressions", "fallbacks", "history", "keys", "layout_changes", "layouts", "log_files",
-        "overwriting", "row_lookup", "schema_changes", "table_writes", "undo", "user_table", "write_errors",
+        "constraints", "creation", "data_files", "expressions", "fallbacks", "history", "keyless", "keys", "layout_changes",
+        "layouts", "log_files", "overwriting", "policies", "row_lookup", "schema_changes", "table_writes", "undo", "user_table",
+        "write_errors",
     ),
-    "sync.table.change_sets": ("batches", "compaction", "conflicts", "encoding", "generations", "listing", "manifests"),
-    "sync.table.state": ("bases", "facts", "moves", "records"),
+    "sync.table.change_sets": ("batches", "generations", "listing", "manifests"),
+    "sync.table.state": ("bases", "moves", "records"),
     "sync.table.rows": (
-        "bounds", "checksums", "columns", "key_filter", "keyless", "packed_rows", "row_digests", "row_identity", "sizing",
+        "bounds", "checksums", "columns", "encoding", "key_filter", "packed_rows", "row_digests", "row_identity", "sizing",
     ),
-    "sync.table.checks": ("constraints", "policies", "refusals", "verification", "verification_log", "write_check"),
-    "sync.table.steps": ("drops", "interventions"),
+    "sync.table.checks": ("verification", "verification_log"),
+    "sync.table.life": ("drops", "interventions", "refusals"),
+    "sync.table.applying": ("compaction", "facts", "write_check"),
 }  # fmt: skip
 """The modules of each subpackage that were directly in its parent."""
+_MOVED_TABLE_MODULES = {
+    ("steps", "life"): "drops identity interventions key_choice observation reseeding rivals",
+    ("steps", "planning"): "obstacles plan situation",
+    ("steps", "comparing"): "comparison decisions deletion_limit inputs recount replacement scope values write_limits",
+    ("steps", "applying"): "advice confirmation next_state reporting sending writing",
+    ("checks", "life"): "refusals",
+    ("checks", "applying"): "write_check",
+    ("checks", "delta"): "constraints policies",
+    ("change_sets", "applying"): "compaction",
+    ("change_sets", "rows"): "encoding",
+    ("state", "applying"): "facts",
+    ("rows", "delta"): "keyless",
+}
+"""The modules that have moved between the packages of `sync.table`, by their former and their current package."""
 _TABLE_IO_MODULES = " ".join(
     f"storage.backends.{name}"
     for name in (
@@ -535,11 +551,20 @@ ALIASES: dict[str, str] = {
     "sync.schema.keys": "sync.table.delta.keys",
     "sync.schema.lifecycle": "sync.table.life",
     "sync.session": "sync.tree.sync_pass",
-    "sync.table.comparison": "sync.table.steps.decisions",
-    "sync.table.mass_loss": "sync.table.steps.deletion_limit",
+    **{
+        f"sync.table.{former}.{module}": f"sync.table.{current}.{module}"
+        for (former, current), modules in _MOVED_TABLE_MODULES.items()
+        for module in modules.split()
+    },
+    "sync.table.change_sets.conflicts": "sync.table.conflicts",
+    "sync.table.steps": "",
+    "sync.table.steps.life_facts": "sync.table.life.ruling",
+    "sync.table.steps.table_holds": "sync.table.life.verdicts",
+    "sync.table.comparison": "sync.table.comparing.decisions",
+    "sync.table.mass_loss": "sync.table.comparing.deletion_limit",
     "sync.table.run": "sync.table.table_sync",
-    "sync.table.survey": "sync.table.steps.observation",
-    "sync.table.values": "sync.table.steps.values",
+    "sync.table.survey": "sync.table.life.observation",
+    "sync.table.values": "sync.table.comparing.values",
     "tables": "model.schemas model.state_schemas model.intermediate_schemas model.table",
     "tables:EVERY": "model.schemas:TABLES_AND_VIEWS",
     "tables:FRAMES": "model.intermediate_schemas:INTERMEDIATE_SCHEMAS",

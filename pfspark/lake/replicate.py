@@ -142,7 +142,7 @@ class Replicate:
             UsageError: If no replicated table has that name, or several do.
         """
         from pfspark.query.syncs import sync_health, table_overview
-        from pfspark.sync.table.change_sets.conflicts import row_conflicts
+        from pfspark.sync.table.conflicts import row_conflicts
 
         context, snapshot = self._context, self._context.tables.recent_snapshot()
         syncs = sync_health.read(snapshot, **({} if org is None else {"org": context.resolve_org(org)}))

@@ -288,7 +288,7 @@ class Sync:
             UsageError: If the store or folder is unknown, or the folder has no table.
             RefusedError: If the store has no replica of the folder, or belongs to another host.
         """
-        from pfspark.sync.table.change_sets.conflicts import row_conflicts
+        from pfspark.sync.table.conflicts import row_conflicts
 
         context = self._context
         with context.pinned():

@@ -26,7 +26,7 @@ import pytest
 from pfspark.spark.runtime.tuning import BULK_ROWS, session_for_rows
 from pfspark.spark.session import open_session
 from pfspark.sync.table.change_sets.batches import ROWS_PER_TASK
-from pfspark.sync.table.change_sets.encoding import BATCH_BYTES
+from pfspark.sync.table.rows.encoding import BATCH_BYTES
 from tests.bench.test_hosts import live_heap, python_peak
 from tests.bench.test_queries import timed
 from tests.bench.test_table_changes import ROWS_PER_FILE, jvm_counters

@@ -9,10 +9,10 @@ from pathlib import Path
 from unittest.mock import patch
 
 import pytest
+from pfspark.sync.table.steps import writing
 
 from pfspark.lake.syncs import Syncs
 from pfspark.model.schemas import BASE_SUFFIX, TABLE_RECORDS
-from pfspark.sync.table.steps import writing
 from tests.support import golden_schemas
 from tests.support.golden_schemas import CatalogSchema
 from tests.support.golden_tables import _backdate

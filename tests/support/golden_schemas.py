@@ -17,12 +17,12 @@ from tempfile import TemporaryDirectory
 from unittest.mock import patch
 
 import pytest
+from pfspark.sync.table.steps import writing
 from pyspark.sql import SparkSession
 
 import pfspark
 from pfspark import Lake
 from pfspark.spark.session import open_session
-from pfspark.sync.table.steps import writing
 from tests.support.clocks import clock_ahead
 from tests.support.golden_tables import AGE, _anonymous, _backdate
 from tests.support.hosts import Sites

@@ -7,8 +7,7 @@ from pyspark.errors import AnalysisException
 from pfspark.errors import RefusedError
 from pfspark.lake.syncs import Syncs
 from pfspark.spark import connect
-from pfspark.sync.table.change_sets import compaction
-from pfspark.sync.table.steps import altering
+from pfspark.sync.table.applying import altering, compaction
 from tests.support import golden_schemas
 from tests.support.golden_schemas import golden_schema
 from tests.support.golden_tables import unpack

@@ -14,10 +14,9 @@ from deltalake import write_deltalake
 from pfspark.errors import SparkStartError
 from pfspark.model.schemas import TABLE_RECORDS
 from pfspark.spark.runtime.requirements import TIME_TRAVEL_SETTINGS
-from pfspark.sync.table.checks import constraints
-from pfspark.sync.table.delta import history, table_writes, user_table
+from pfspark.sync.table.applying import writing
+from pfspark.sync.table.delta import constraints, history, table_writes, user_table
 from pfspark.sync.table.delta.history import Commit, History, LoggedCommit, Match
-from pfspark.sync.table.steps import writing
 from tests.support.syncs import Killed
 from tests.support.table_sync import FEED, OLD, at_write, kill, session_setting
 from tests.support.thresholds import at_any_size

@@ -16,7 +16,7 @@ from pfspark.query.syncs import table_overview
 from pfspark.rules.change_sets import VERSION_COUNT
 from pfspark.sync.replicate import schema_sync  # noqa: F401 - only loaded modules get the clock
 from pfspark.sync.table import table_pass
-from pfspark.sync.table.change_sets import compaction
+from pfspark.sync.table.applying import compaction
 from tests.support.clocks import clock_ahead
 from tests.support.lake_contents import bodies, in_any_file, in_bodies, rows_of
 from tests.support.schemas import schemas, settle

@@ -6,8 +6,8 @@ import pytest
 from deltalake import DeltaTable
 
 from pfspark.spark.runtime.tuning import BULK_ROWS
+from pfspark.sync.table.comparing import inputs
 from pfspark.sync.table.delta.user_table import TableName, read_table
-from pfspark.sync.table.steps import inputs
 from tests.support.managed_tables import hiding_files
 from tests.support.table_sync import FEED, forget_logs, session_setting
 

@@ -7,7 +7,7 @@ from deltalake import write_deltalake
 from pfspark.errors import RefusedError
 from pfspark.lake.syncs import Syncs
 from pfspark.model.schemas import TABLE_RECORDS
-from pfspark.sync.table.checks import constraints
+from pfspark.sync.table.delta import constraints
 from tests.support.syncs import Killed, held
 from tests.support.table_sync import MAPPING, at_write, commits, kill
 from tests.support.thresholds import at_any_size

@@ -10,10 +10,11 @@ import pytest
 from pfspark.maintenance import compaction
 from pfspark.spark.data import limits
 from pfspark.sync.table import table_pass
+from pfspark.sync.table.applying import writing
+from pfspark.sync.table.comparing import inputs
 from pfspark.sync.table.rows.bounds import as_literals, bounded_columns, bounds_of
 from pfspark.sync.table.rows.checksums import Checksum, checksums
 from pfspark.sync.table.state import bases
-from pfspark.sync.table.steps import inputs, writing
 from tests.support.job_history import completed_stages, counted_jobs
 from tests.support.syncs import Killed
 from tests.support.table_sync import Copy, kill, session_setting

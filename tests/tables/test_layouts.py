@@ -6,7 +6,7 @@ import pytest
 from pyspark.sql.types import GeometryType, StructField, StructType
 
 from pfspark.errors import RefusedError, UsageError
-from pfspark.sync.table.checks import policies
+from pfspark.sync.table.delta import policies
 from pfspark.sync.table.delta.user_table import TableName
 from pfspark.sync.table.rows import columns
 from tests.support.table_sync import OLD, Copy, appending_during_each_merge

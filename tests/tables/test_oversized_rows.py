@@ -6,7 +6,7 @@ import pyarrow as pa
 import pytest
 from deltalake import write_deltalake
 
-from pfspark.sync.table.change_sets import encoding
+from pfspark.sync.table.rows import encoding
 from tests.support.schemas import assert_equal_without_problems
 from tests.support.table_sync import FEED
 from tests.support.thresholds import at_any_size

@@ -9,10 +9,9 @@ from pyspark.errors import AnalysisException
 
 from pfspark.errors import RefusedError
 from pfspark.storage.delta import local_files
-from pfspark.sync.table.checks import policies
-from pfspark.sync.table.delta import layout_changes, overwriting, user_table
+from pfspark.sync.table.applying import writing
+from pfspark.sync.table.delta import layout_changes, overwriting, policies, user_table
 from pfspark.sync.table.delta.user_table import TableName
-from pfspark.sync.table.steps import writing
 from tests.support.managed_tables import NO_HISTORY, enforcing_retention, hiding_files
 from tests.support.syncs import Killed
 from tests.support.table_sync import FEED, at_write, forget_logs, kill

@@ -6,7 +6,8 @@ import shutil
 
 import pytest
 
-from pfspark.sync.table.steps import reseeding, writing
+from pfspark.sync.table.applying import writing
+from pfspark.sync.table.life import reseeding
 from tests.support.schemas import schemas, settle
 from tests.support.syncs import Killed
 from tests.support.table_sync import FEED, MAPPING, forget_logs, kill, session_setting

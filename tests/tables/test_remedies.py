@@ -20,8 +20,8 @@ from pfspark.sync.control.options import Options
 from pfspark.sync.table import table_pass
 from pfspark.sync.table.delta import table_writes
 from pfspark.sync.table.delta.write_errors import TableBusyError, TableChangedError
+from pfspark.sync.table.planning import obstacles, plan
 from pfspark.sync.table.remedies import Commands, as_argument
-from pfspark.sync.table.steps import obstacles, plan
 from tests.support.schemas import assert_equal_without_problems, schemas, settle
 from tests.support.table_sync import FEED, MAPPING
 from tests.support.thresholds import at_any_size

@@ -10,7 +10,7 @@ from pfspark.errors import OtherWriterError, RefusedError, UsageError
 from pfspark.lake.syncs import Syncs
 from pfspark.spark import connect
 from pfspark.sync.replicate import call, schema_sync
-from pfspark.sync.table.steps import plan
+from pfspark.sync.table.planning import plan
 from tests.support.clocks import clock_ahead
 from tests.support.schemas import schemas, settle
 from tests.support.syncs import held, watching

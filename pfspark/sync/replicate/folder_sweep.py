@@ -14,7 +14,8 @@ from pfspark.sync.control.exclusion import Renew, locked_if_local
 from pfspark.sync.records import digest
 from pfspark.sync.replicate import erasure
 from pfspark.sync.store import Store
-from pfspark.sync.table.change_sets import compaction, pruning, rewriting
+from pfspark.sync.table.applying import compaction
+from pfspark.sync.table.change_sets import pruning, rewriting
 from pfspark.sync.table.change_sets.listing import Listing
 from pfspark.sync.table.change_sets.manifests import Manifest
 from pfspark.sync.table.remedies import Commands, UnresolvedError

@@ -33,17 +33,17 @@ from pfspark.sync.store import Site
 from pfspark.sync.table.change_sets import generations
 from pfspark.sync.table.change_sets.listing import Folder, read_contents
 from pfspark.sync.table.checks.verification import Verification, verify
+from pfspark.sync.table.comparing.comparison import equals_replicated
 from pfspark.sync.table.delta.history import History, read_histories
 from pfspark.sync.table.delta.user_table import UserTable
 from pfspark.sync.table.life import Action
+from pfspark.sync.table.life.observation import Observation, Progress, is_behind, observe, observe_table, position_of
+from pfspark.sync.table.life.ruling import rule_on_table
 from pfspark.sync.table.notices import PassLog
 from pfspark.sync.table.remedies import as_problem
 from pfspark.sync.table.request import Request, UneditedCopy
 from pfspark.sync.table.state import moves
-from pfspark.sync.table.state.facts import first_facts
 from pfspark.sync.table.state.records import Records, read_all_records
-from pfspark.sync.table.steps.life_facts import rule_on_table
-from pfspark.sync.table.steps.observation import Observation, Progress, is_behind, observe, observe_table, position_of
 from pfspark.sync.table.supervisor import Supervisor
 from pfspark.sync.table.table_pass import run_pass
 from pfspark.sync.table.table_sync import explaining_failures, reporting_failures
@@ -312,7 +312,7 @@ def _recorder(member: Member, shared: Shared) -> HealthRecorder:
     recorder = HealthRecorder(request.store.tables, health, request.options, shared.pending)
     if health.parent != parent.id:
         recorder.update(
-            parent=parent.id, folder=request.store.root_path, table=health.table or first_facts(request, member.folder)
+            parent=parent.id, folder=request.store.root_path, table=health.table or request.first_facts(member.folder)
         )
     # A table has no running process of its own, so its health shows that of the schema.
     recorder.health = recorder.health.as_part_of(parent)
@@ -365,7 +365,9 @@ def verify_table(member: Member, shared: Shared) -> Outcome:
         with explaining_failures(request, "verified"), request.store.new_pass():
             observed = member.observed or observe(request, request.store.current())
             generation = observed.listing.generation
-            is_retired = generation and generation.is_dropped and rule_on_table(observed).action is Action.RETIRE
+            is_retired = (
+                generation and generation.is_dropped and rule_on_table(observed, equals_replicated).action is Action.RETIRE
+            )
             if is_retired or not (observed.table or observed.listing.all_sets):
                 return Outcome(None)
             verification = verify(observed)

@@ -13,9 +13,9 @@ from pfspark.storage.rounds.cursors import from_micros
 from pfspark.sync.switchover.goals import AwaitedTable, is_state_of
 from pfspark.sync.switchover.sites import LakeView, Report
 from pfspark.sync.table.change_sets.generations import order_of, store_of
+from pfspark.sync.table.life.observation import SEARCHED_COMMITS
+from pfspark.sync.table.planning.situation import NUMBERS_PER_COMMIT
 from pfspark.sync.table.state.pass_state import State
-from pfspark.sync.table.steps.observation import SEARCHED_COMMITS
-from pfspark.sync.table.steps.situation import NUMBERS_PER_COMMIT
 from pfspark.sync.table.table_sync import reporting_failures
 
 _KEEP_REPLICATING = "Keep replicating at all sites."

@@ -16,8 +16,8 @@ from pfspark.sync.table.change_sets import generations
 from pfspark.sync.table.delta.history import Match
 from pfspark.sync.table.delta.user_table import NotDeltaError, TableName, UserTable, open_table
 from pfspark.sync.table.life import Change
+from pfspark.sync.table.life.identity import find_change
 from pfspark.sync.table.state.pass_state import State
-from pfspark.sync.table.steps.identity import find_change
 from pfspark.sync.table.table_sync import reporting_failures
 
 _CONTINUING_LOG = (Change.NONE, Change.OVERWRITTEN, Change.REBUILT, Change.INCOMPATIBLE)

@@ -1,7 +1,13 @@
 """Synchronize a Delta table with a folder, whose items are batches of row versions.
 
-Start reading at `table_pass`, which is the chain of the steps in `steps`. The other packages read and write what the steps work
-on. The decisions about rows are made in `rules.row_decisions`, and those about a whole table in `life`.
+Start reading at `table_pass`, which calls four packages in turn. Each imports only from those before it:
+
+1. `life` decides what happens to the table as a whole.
+2. `planning` finds the columns and the change sets of the pass.
+3. `comparing` decides about each row.
+4. `applying` sends, writes and reports the result.
+
+Below them, `state`, `change_sets` and `delta` read and write the records, the folder and the user's table. `rows` serves all.
 
 This glossary defines the terms that the modules share, including those of `pfspark.sync.replicate` and `pfspark.sync.switchover`.
 
@@ -37,7 +43,7 @@ Between passes:
   lake's table `table_records`, under the *pair*, which is the ID of the table, the store and the folder.
 - The *state* is the checkpoint that a pass stores with the records: the table version and the replicated changes that it has
   processed. Its *cursor* for a writer is the number up to which the table has processed that writer's versions.
-- A *step* of the records or the state is the increasing number of the pass that wrote them. It is unrelated to `steps`.
+- A *step* of the records or the state is the increasing number of the pass that wrote them.
 - A pass stores its records and its state as *intended* before it writes the table, and *confirms* them afterwards. They *count*
   only if the write has committed.
 - A *marker* is the unique text in each commit of a pass, by which the sync finds its own commits in the table's history.

@@ -5,10 +5,12 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import NamedTuple
 
+from pfspark.query.syncs.sync_health import TableFacts
 from pfspark.sync.control.options import Options
 from pfspark.sync.records import digest
 from pfspark.sync.store import Store
 from pfspark.sync.table.change_sets.generations import Generation
+from pfspark.sync.table.change_sets.listing import Folder
 from pfspark.sync.table.delta.history import MARKER_PREFIX, Commit
 from pfspark.sync.table.delta.user_table import TableName
 from pfspark.sync.table.remedies import Commands
@@ -61,6 +63,11 @@ class Request:
     def marker_prefix(self) -> str:
         """The start of the markers by which this sync recognizes its own commits in the table's history."""
         return f"{MARKER_PREFIX}{self.pair[:12]}-"
+
+    def first_facts(self, folder: Folder) -> TableFacts:
+        """Return what `pfspark syncs list` shows about the table while it has applied nothing yet."""
+        last_round = 0 if self.options.pushes else None
+        return TableFacts(pair=self.pair, folder=folder.id, name=self.name.shown, round=last_round, can_be_awaited=True)
 
     def source_of(self, table_id: str | None) -> str:
         """Return the ID that marks changes as sent by this sync from the table with the given Delta ID.

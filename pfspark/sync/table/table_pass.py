@@ -1,4 +1,4 @@
-"""One pass over a table, as a chain of the steps in `steps`.
+"""One pass over a table.
 
 `life` first decides what happens to the table as a whole. The rows are then compared, and `_carry_out` makes the changes. It may
 be killed at any point:
@@ -37,50 +37,50 @@ from enum import Enum, auto
 from pfspark.errors import RefusedError
 from pfspark.model.command_lines import run_sql
 from pfspark.sync.control.options import Options
-from pfspark.sync.table.change_sets import compaction, rewriting
-from pfspark.sync.table.checks import policies
-from pfspark.sync.table.delta import schema_changes
-from pfspark.sync.table.delta.creation import create_empty
-from pfspark.sync.table.delta.layouts import Layout
-from pfspark.sync.table.delta.write_errors import TableBusyError, TableChangedError, restarting_if_outdated
-from pfspark.sync.table.life import Action, Change
-from pfspark.sync.table.notices import PassLog
-from pfspark.sync.table.request import Request
-from pfspark.sync.table.rows.packed_rows import PackedRows
-from pfspark.sync.table.state import facts, moves
-from pfspark.sync.table.state.pass_state import State
-from pfspark.sync.table.steps import altering, key_choice, unfit_parts
-from pfspark.sync.table.steps.advice import advise_column_mapping, advise_feed, advise_identity, storage_warning
-from pfspark.sync.table.steps.decisions import Decisions, compare_rows
-from pfspark.sync.table.steps.deletion_limit import Held, Limit, limit_deletions, require_valid_keys
-from pfspark.sync.table.steps.identity import creator_after
-from pfspark.sync.table.steps.interventions import intervene
-from pfspark.sync.table.steps.life_facts import Ruling, rule_on_table
-from pfspark.sync.table.steps.next_state import next_state
-from pfspark.sync.table.steps.observation import Observation, observe
-from pfspark.sync.table.steps.obstacles import find_obstacle, find_rollback
-from pfspark.sync.table.steps.oversized_rows import OversizedRowError, leave_out_oversized_rows
-from pfspark.sync.table.steps.plan import Plan, has_work, make_plan
-from pfspark.sync.table.steps.replacement import Replacement, Verdict, plan_replacement, review_replacement, standing_hold
-from pfspark.sync.table.steps.reporting import (
+from pfspark.sync.table.applying import altering, compaction, facts, unfit_parts
+from pfspark.sync.table.applying.advice import advise_column_mapping, advise_feed, advise_identity, storage_warning
+from pfspark.sync.table.applying.next_state import next_state
+from pfspark.sync.table.applying.reporting import (
     report_discarded_rows,
     report_replacement,
     returned_rows,
     row_notices,
     standing_notices,
 )
-from pfspark.sync.table.steps.reseeding import enter_generation
-from pfspark.sync.table.steps.sending import send
-from pfspark.sync.table.steps.situation import classify
-from pfspark.sync.table.steps.values import compose_rows
-from pfspark.sync.table.steps.write_limits import leave_out_changes, leave_out_unfit_rows
-from pfspark.sync.table.steps.writing import (
+from pfspark.sync.table.applying.sending import send
+from pfspark.sync.table.applying.writing import (
     confirm_interrupted_write,
     discard_abandoned_write,
     finish_layout,
     require_current,
     write,
 )
+from pfspark.sync.table.change_sets import rewriting
+from pfspark.sync.table.comparing.comparison import equals_replicated
+from pfspark.sync.table.comparing.decisions import Decisions, compare_rows
+from pfspark.sync.table.comparing.deletion_limit import Held, Limit, limit_deletions, require_valid_keys
+from pfspark.sync.table.comparing.oversized_rows import OversizedRowError, leave_out_oversized_rows
+from pfspark.sync.table.comparing.replacement import Replacement, Verdict, plan_replacement, review_replacement, standing_hold
+from pfspark.sync.table.comparing.values import compose_rows
+from pfspark.sync.table.comparing.write_limits import leave_out_changes, leave_out_unfit_rows
+from pfspark.sync.table.delta import policies, schema_changes
+from pfspark.sync.table.delta.creation import create_empty
+from pfspark.sync.table.delta.layouts import Layout
+from pfspark.sync.table.delta.write_errors import TableBusyError, TableChangedError, restarting_if_outdated
+from pfspark.sync.table.life import Action, Change, key_choice
+from pfspark.sync.table.life.identity import creator_after
+from pfspark.sync.table.life.interventions import intervene
+from pfspark.sync.table.life.observation import Observation, observe
+from pfspark.sync.table.life.reseeding import enter_generation
+from pfspark.sync.table.life.ruling import Ruling, rule_on_table
+from pfspark.sync.table.notices import PassLog
+from pfspark.sync.table.planning.obstacles import find_obstacle, find_rollback
+from pfspark.sync.table.planning.plan import Plan, has_work, make_plan
+from pfspark.sync.table.planning.situation import classify
+from pfspark.sync.table.request import Request
+from pfspark.sync.table.rows.packed_rows import PackedRows
+from pfspark.sync.table.state import moves
+from pfspark.sync.table.state.pass_state import State
 from pfspark.sync.table.supervisor import Supervisor
 
 logger = logging.getLogger(__name__)
@@ -176,9 +176,9 @@ def _attempt(observed: Observation, supervisor: Supervisor) -> Next:
         return Next.ANOTHER_ATTEMPT
     if _may_have_moved(observed) and moves.follow_move(request, observed.table, supervisor.renew):
         return Next.ANOTHER_ATTEMPT
-    log.facts = log.facts or facts.first_facts(request, observed.listing.folder)
+    log.facts = log.facts or request.first_facts(observed.listing.folder)
     # `unequal_basis` identifies the data that an earlier pass has found to differ, which saves comparing it again.
-    ruling = rule_on_table(observed, supervisor.holds, log.facts.unequal_basis)
+    ruling = rule_on_table(observed, equals_replicated, supervisor.holds, log.facts.unequal_basis)
     if intervene(ruling, supervisor):
         return Next.NOTHING
     if _has_unfinished_layout(ruling):

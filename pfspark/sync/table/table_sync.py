@@ -23,15 +23,15 @@ from pfspark.sync.control.health import read_health
 from pfspark.sync.control.holds import Holds
 from pfspark.sync.control.options import Counts, Options, Reports
 from pfspark.sync.control.supervision import supervise
-from pfspark.sync.table.change_sets import encoding
-from pfspark.sync.table.checks import policies
 from pfspark.sync.table.checks.verification import Verification, verify
 from pfspark.sync.table.checks.verification_log import record_verifications
+from pfspark.sync.table.delta import policies
 from pfspark.sync.table.delta.history import Commit, read_history
+from pfspark.sync.table.life.observation import observe
 from pfspark.sync.table.notices import PassLog
 from pfspark.sync.table.remedies import AUDIT, TRY_AGAIN, completing_errors
 from pfspark.sync.table.request import Request
-from pfspark.sync.table.steps.observation import observe
+from pfspark.sync.table.rows import encoding
 from pfspark.sync.table.supervisor import Supervisor
 from pfspark.sync.table.table_pass import run_pass
 from pfspark.sync.tree.summaries import Deferred

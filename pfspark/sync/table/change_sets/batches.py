@@ -28,11 +28,10 @@ from pfspark.spark.graph.dag import rule
 from pfspark.spark.graph.pushdown import any_of
 from pfspark.storage.delta.quoting import literal
 from pfspark.storage.snapshot import Snapshot
-from pfspark.sync.table.change_sets import encoding
 from pfspark.sync.table.change_sets.listing import Listing
 from pfspark.sync.table.change_sets.manifests import Manifest
 from pfspark.sync.table.remedies import AUDIT
-from pfspark.sync.table.rows import columns
+from pfspark.sync.table.rows import columns, encoding
 from pfspark.sync.table.rows.bounds import BoundedColumn, Bounds, bounded_columns
 from pfspark.sync.table.rows.row_identity import RowIdentity
 from pfspark.sync.table.rows.sizing import listed

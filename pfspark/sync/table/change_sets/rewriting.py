@@ -69,3 +69,16 @@ def _deletions(listing: Listing, manifests: Sequence[Manifest]) -> DataFrame:
     """Return the edits that delete all batches (the stored items) of some change sets."""
     items = listing.batches_of(manifests).frame(listing.lookup.evaluator.spark).select("item")
     return items.withColumn("action", F.lit(str(Action.DELETE)))
+
+
+def obsolete_sets(listing: Listing, writer: str) -> list[Manifest]:
+    """Return the change sets that a reseed has made obsolete, and that this `writer` is responsible for deleting.
+
+    These are its own store's change sets of earlier generations. The founder also deletes those of other stores that its table
+    had applied, because these stores may be gone.
+    """
+    generation = listing.generation
+    # `seen` has the founder's cursors at the reseed. A change set `follows` cursors if it has versions beyond them.
+    seen = generation.seen if generation and generation.founder == writer else {}
+    earlier = (each.manifest for each in listing.all_sets if not listing.includes(each.manifest))
+    return [each for each in earlier if each.store == listing.folder.store or not each.follows(seen)]

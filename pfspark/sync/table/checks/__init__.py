@@ -1,1 +1,1 @@
-"""Check a table before a pass changes it, after a write, and on request."""
+"""Verify on request that a table has the replicated rows, and record the result."""

@@ -10,16 +10,17 @@ from pfspark.errors import RefusedError
 from pfspark.rules import row_checks
 from pfspark.rules.row_decisions import Situation
 from pfspark.sync.control.options import Options
+from pfspark.sync.table.comparing.comparison import equals_replicated
+from pfspark.sync.table.comparing.decisions import compare_rows
+from pfspark.sync.table.comparing.values import compose_rows
+from pfspark.sync.table.comparing.write_limits import leave_out_unfit_rows
 from pfspark.sync.table.life import Action, Change
+from pfspark.sync.table.life.observation import Observation
+from pfspark.sync.table.life.reseeding import with_state
+from pfspark.sync.table.life.ruling import rule_on_table
+from pfspark.sync.table.planning.plan import Plan, make_plan
+from pfspark.sync.table.planning.situation import classify
 from pfspark.sync.table.request import Request
-from pfspark.sync.table.steps.decisions import compare_rows
-from pfspark.sync.table.steps.life_facts import rule_on_table
-from pfspark.sync.table.steps.observation import Observation
-from pfspark.sync.table.steps.plan import Plan, make_plan
-from pfspark.sync.table.steps.reseeding import with_state
-from pfspark.sync.table.steps.situation import classify
-from pfspark.sync.table.steps.values import compose_rows
-from pfspark.sync.table.steps.write_limits import leave_out_unfit_rows
 
 
 class NotVerifiableError(RefusedError):
@@ -32,7 +33,7 @@ def next_pass(observed: Observation) -> Plan:
     The plan may send and write anything, and looks again at every key that earlier passes have left waiting. Raise
     NotVerifiableError if the table needs a real pass first, such as when it is new or was replaced, or rows are on their way.
     """
-    ruling = rule_on_table(observed)
+    ruling = rule_on_table(observed, equals_replicated)
     observed = ruling.observed
     request, state, listing = observed.request, observed.state, observed.listing
     if not (observed.table and state and state.generation == listing.generation):

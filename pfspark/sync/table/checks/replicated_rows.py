@@ -13,10 +13,10 @@ from pfspark.rules import row_versions
 from pfspark.spark.data.relation import Relation
 from pfspark.sync.table.change_sets.batches import BatchReader, open_batches
 from pfspark.sync.table.change_sets.manifests import Manifest
+from pfspark.sync.table.comparing.values import change_sets_with, composed_rows
+from pfspark.sync.table.planning.plan import Plan
 from pfspark.sync.table.rows.columns import value_names
 from pfspark.sync.table.rows.sizing import for_join, hinted, is_bulk, lazy
-from pfspark.sync.table.steps.plan import Plan
-from pfspark.sync.table.steps.values import change_sets_with, composed_rows
 
 
 def replicated_rows(plan: Plan) -> Relation:

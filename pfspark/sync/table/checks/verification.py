@@ -25,13 +25,13 @@ from pfspark.sync.table.checks.replicated_rows import replicated_rows
 from pfspark.sync.table.delta.fallbacks import try_read
 from pfspark.sync.table.delta.user_table import UserTable
 from pfspark.sync.table.delta.write_errors import TableChangedError, restarting_if_outdated
+from pfspark.sync.table.life.observation import Observation, observe
+from pfspark.sync.table.planning.plan import Plan
 from pfspark.sync.table.remedies import Commands
 from pfspark.sync.table.rows.checksums import Checksum
 from pfspark.sync.table.rows.row_digests import row_digest
 from pfspark.sync.table.rows.row_identity import RowIdentity
 from pfspark.sync.table.rows.sizing import lazy
-from pfspark.sync.table.steps.observation import Observation, observe
-from pfspark.sync.table.steps.plan import Plan
 
 MAX_LISTED = 100
 MAX_LISTED_ROWS = 10

@@ -15,8 +15,7 @@ from pyspark.sql.types import StructType
 
 from pfspark.storage.delta.quoting import literal
 from pfspark.storage.failures import SPARK_ERRORS, is_process_failure, short_cause
-from pfspark.sync.table.checks import constraints
-from pfspark.sync.table.delta import schema_changes
+from pfspark.sync.table.delta import constraints, schema_changes
 from pfspark.sync.table.delta.layouts import Layout
 from pfspark.sync.table.delta.table_writes import ROWS_PER_FILE, Writes, explaining_failures, latest_rows
 from pfspark.sync.table.delta.user_table import CHANGE_FEED, UserTable

@@ -25,8 +25,7 @@ from pfspark.spark.runtime.tuning import without_char_padding
 from pfspark.spark.scratch.checkpoint import rebound
 from pfspark.storage.delta.quoting import column, literal
 from pfspark.storage.failures import SPARK_ERRORS, error_text, is_write_conflict, short_cause
-from pfspark.sync.table.checks import constraints
-from pfspark.sync.table.delta import nested_nulls, schema_changes
+from pfspark.sync.table.delta import constraints, nested_nulls, schema_changes
 from pfspark.sync.table.delta.user_table import CHANGE_FEED, COLUMN_MAPPING, CREATED_BY, TableName, UserTable, as_read, as_values
 from pfspark.sync.table.delta.write_errors import TableBusyError, TableChangedError, is_failed_expression, is_race, is_refusal
 from pfspark.sync.table.remedies import UnresolvedError

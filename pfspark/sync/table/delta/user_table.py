@@ -25,10 +25,10 @@ from pfspark.spark.runtime.tuning import BULK_ROWS
 from pfspark.storage.delta import local_files
 from pfspark.storage.delta.quoting import column
 from pfspark.storage.failures import is_missing, short_cause
-from pfspark.sync.table.change_sets.encoding import PART
 from pfspark.sync.table.delta.fallbacks import try_read
 from pfspark.sync.table.delta.history import RECENT_COMMITS, Commit, History, LoggedCommit, Match, extended, read_history
 from pfspark.sync.table.rows import columns
+from pfspark.sync.table.rows.encoding import PART
 from pfspark.sync.table.rows.row_identity import RowIdentity
 
 logger = logging.getLogger(__name__)

@@ -17,8 +17,7 @@ from pfspark.spark.data.conversion import struct
 from pfspark.spark.data.relation import Relation
 from pfspark.spark.execution.evaluator import FEW_ROWS, Evaluator
 from pfspark.spark.graph.dag import rule
-from pfspark.sync.table.change_sets import encoding
-from pfspark.sync.table.rows import columns
+from pfspark.sync.table.rows import columns, encoding
 from pfspark.sync.table.rows.row_identity import RowIdentity
 from pfspark.sync.table.rows.sizing import lazy
 

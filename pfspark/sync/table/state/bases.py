@@ -19,11 +19,10 @@ from pfspark.spark.data.conversion import struct
 from pfspark.spark.data.relation import Relation
 from pfspark.spark.execution.evaluator import Evaluator
 from pfspark.storage.snapshot import Snapshot
-from pfspark.sync.table.change_sets import encoding
 from pfspark.sync.table.change_sets.batches import Digest, locate_bodies
 from pfspark.sync.table.change_sets.manifests import Manifest, SharedVersion
 from pfspark.sync.table.remedies import AUDIT
-from pfspark.sync.table.rows import columns
+from pfspark.sync.table.rows import columns, encoding
 from pfspark.sync.table.rows.bounds import Bounds, overlap
 from pfspark.sync.table.rows.key_filter import KeyFilter
 from pfspark.sync.table.rows.row_identity import RowIdentity

@@ -1,0 +1,10 @@
+"""Carry out the decisions of a pass, and report them. `table_pass` gives the order of the writes.
+
+| Module | Writes |
+|---|---|
+| `sending` | The folder: a change set with the table's edits |
+| `writing` | The table's rows, columns and layout, the records and the state |
+| `altering` | The table's layout, and the state |
+| `unfit_parts` | The table: it drops inherited constraints that do not fit this site |
+| `compaction` | The folder: merged and pruned change sets |
+"""

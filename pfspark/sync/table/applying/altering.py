@@ -1,0 +1,89 @@
+"""Run the ALTER statements by which a copy follows its source: removals before the rows, and additions after them.
+
+The statements cannot be committed together with a state. A state therefore names the parts that are `altering` before any of them
+runs, so that a pass after a kill does not take them for those of a local user.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Iterator
+
+from pfspark.model.command_lines import run_sql
+from pfspark.sync.table.applying.writing import read_written_table, require_current, store_altered
+from pfspark.sync.table.delta import constraints, layout_changes, layouts
+from pfspark.sync.table.delta.constraints import Violation
+from pfspark.sync.table.delta.layout_changes import Omission
+from pfspark.sync.table.delta.layouts import Layout, is_followed
+from pfspark.sync.table.delta.user_table import UserTable
+from pfspark.sync.table.notices import Notice, PassLog
+from pfspark.sync.table.planning.layout_source import Alteration, plan_alteration
+from pfspark.sync.table.planning.plan import Plan
+from pfspark.sync.table.state.pass_state import State
+
+logger = logging.getLogger(__name__)
+
+
+def remove_parts(plan: Plan) -> bool:
+    """Drop the constraints and defaults that the source has dropped or changed. Return whether the pass must start again.
+
+    A removal that is refused does not prevent the write, which may not need it. `add_parts` then reports it.
+    """
+    observed, alteration, table = plan.observed, plan.alteration, plan.observed.table
+    if not (alteration and table) or observed.request.options.dry_run:
+        return False
+    if not (removals := [*layout_changes.removals(table, alteration.current, alteration.wanted)]):
+        return False
+    require_current(observed, has_read_rows=True)
+    # The pass may have derived its state from the stored one, and only that may be stored again.
+    stored = next((each for each in observed.records.states if observed.state and each.step == observed.state.step), None)
+    is_new = stored is not None and not alteration.changes.items() <= stored.altering.items()
+    if stored and is_new:
+        observed.records.append(stored.about_to_alter(alteration.inherited, alteration.changes))
+    return len(layout_changes.make_changes(table, removals)) < len(removals) or is_new
+
+
+def add_parts(plan: Plan, state: State, log: PassLog) -> State:
+    """Give a copy that has the source's rows the rest of its layout. Store and return the state that follows.
+
+    What does not fit this site is reported once. Any other part that fails stays a problem, and each pass with work tries it
+    again.
+    """
+    assert plan.alteration is not None
+    table, schema = read_written_table(plan.observed, state), plan.columns.schema
+    alteration = plan_alteration(layouts.read_layout(table), plan.alteration.source, plan.alteration.inherited, schema)
+    describe = f"Its rows replicate all the same. To see what it has, {run_sql(f'DESCRIBE DETAIL {table.name.sql}')}"
+    omitted, failed = [*_untrusted(alteration, plan)], dict[str, Notice]()
+    for each in layout_changes.change_layout(table, alteration.current, alteration.wanted):
+        if each.has_stand_in:
+            logger.warning("Table %s follows its source without %s. %s.", table.name.shown, each.description, describe)
+        elif (violation := _violation(table, alteration, each, plan)) and violation.session_cause:
+            omitted.append(constraints.describe_unfit(violation))
+        else:
+            failed.setdefault(each.part, _notice(each, violation, plan))
+    log.report((f"it follows its source without {each}. {describe}", 1) for each in omitted)
+    followed = {part: value for part, value in alteration.source.digests().items() if part not in failed}
+    kept = {part: value for part, value in alteration.inherited.items() if part in failed or not is_followed(part)}
+    return store_altered(plan.observed, state.with_source_followed(kept | followed, [*failed.values()]))
+
+
+def _untrusted(alteration: Alteration, plan: Plan) -> Iterator[str]:
+    """Yield a description of each new expression of the source that is unsafe to apply here."""
+    digests = alteration.source.digests()
+    new = {part: value for part, value in alteration.source.parts().items() if digests[part] != alteration.inherited.get(part)}
+    yield from layouts.trusted(Layout().with_parts(new), plan.columns.schema)[1]
+
+
+def _violation(table: UserTable, alteration: Alteration, omission: Omission, plan: Plan) -> Violation | None:
+    """Return how the table's rows violate a constraint that it has refused, or None if the refusal has another cause."""
+    required = constraints.of_layout(alteration.wanted), constraints.of_required_columns(alteration.wanted)
+    refused = [each for kind in required for each in kind if each.part == omission.part]
+    return next(iter(constraints.violations(refused, table.rows(), table.schema, plan.columns.key)), None)
+
+
+def _notice(omission: Omission, violation: Violation | None, plan: Plan) -> Notice:
+    """Return the notice about a part that the table still lacks, or still has."""
+    if violation is None:
+        return f"its rows replicate, but it lacks a change of its source: {omission.description}", 1
+    remedy = f"Correct or delete such rows, and then {plan.observed.request.commands.repeat()}"
+    return f"its rows replicate, but it lacks a constraint of its source, because here {violation.finding}. {remedy}", 1

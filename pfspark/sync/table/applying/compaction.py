@@ -1,0 +1,137 @@
+"""Keep a folder's change sets few and small after a pass, so that a lake's size follows that of the table.
+
+Many small change sets of one writer are merged, and the batches with superseded versions are pruned once they outweigh the table.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Sequence
+from enum import Enum, auto
+
+from pfspark.rules import row_versions
+from pfspark.rules.change_sets import START
+from pfspark.sync.store import Store
+from pfspark.sync.table.change_sets import batches, pruning, rewriting
+from pfspark.sync.table.change_sets.batches import open_batches
+from pfspark.sync.table.change_sets.listing import Listing, list_change_sets, open_folder
+from pfspark.sync.table.change_sets.manifests import Manifest
+from pfspark.sync.table.request import Request
+from pfspark.sync.table.rows.key_filter import ALL_KEYS, key_filter
+from pfspark.sync.table.rows.sizing import for_join, is_bulk, materialized
+from pfspark.sync.table.state.pass_state import State
+from pfspark.sync.table.state.records import Records
+
+MAX_CHANGE_SETS = 32
+"""The number of one writer's change sets above which the small ones are merged."""
+CHECKS_PER_TURNOVER = 8
+"""Finding the superseded versions reads the keys of all, so it waits until this fraction of the table's rows are new."""
+
+
+class Due(Enum):
+    """The compaction that is to follow a pass."""
+
+    NOTHING = auto()
+    SMALL_SETS = auto()
+    """A writer may have too many change sets."""
+    SUPERSEDED = auto()
+    """The batches have more superseded versions than the table has rows."""
+
+
+def schedule(request: Request, listing: Listing, state: State, sent: int) -> tuple[Due, State]:
+    """Decide which compaction should follow a pass that sends `sent` versions, and return it with the state to store.
+
+    If superseded versions are to be pruned, that state's count of the versions since the last such check is reset.
+    """
+    keeps_versions = sent or any(each.versions and each.keeper == listing.folder.store for each in listing.complete)
+    is_check_due = request.options.pulls and keeps_versions and state.tally.unchecked * CHECKS_PER_TURNOVER >= state.tally.rows
+    if is_check_due and is_mostly_superseded(listing, state, sent):
+        return Due.SUPERSEDED, state.with_versions_checked()
+    # `complete` has the change sets that have arrived in full.
+    own_sets = sum(each.writer == state.writer for each in listing.complete)
+    return Due.SMALL_SETS if sent and own_sets >= MAX_CHANGE_SETS else Due.NOTHING, state
+
+
+def is_mostly_superseded(listing: Listing, state: State, sent: int = 0) -> bool:
+    """Return whether the change sets that a table has applied have more superseded versions than it has rows.
+
+    Each key has one version that is not superseded, and each conflict is another. For a deleted key that is a mark without
+    values, so it does not count as a row. `sent` is the number of versions that the listing lacks.
+    """
+    versions = sent + sum(each.versions for each in listing.complete if not each.follows(state.cursors))
+    return versions - state.tally.keys - (state.tally.conflicts or 0) > state.tally.rows
+
+
+def compact(request: Request, records: Records, state: State, due: Due) -> bool:
+    """Merge or shrink this store's change sets as far as that is `due`, and return whether any were replaced.
+
+    `state` is the one that a pass has just committed. Nothing is done if another process or a reseed has come between.
+    """
+    if due is Due.NOTHING:
+        return False
+    store, listing = request.store, _list(request.store, state)
+    current = records.read_again(state)
+    if current is None or listing.generation != state.generation:  # another process or a reseed has come between
+        return False
+    numerous = [each for each in _by_writer(listing, state, store.name) if len(each) > MAX_CHANGE_SETS]
+    for manifests in numerous:
+        _merge(store, listing, _small_ones(manifests), current, state)
+    has_pruned = due is Due.SUPERSEDED and _prune(store, _list(store, state) if numerous else listing, state)
+    return bool(numerous) or has_pruned
+
+
+def _list(store: Store, state: State) -> Listing:
+    lookup = store.current()
+    return list_change_sets(lookup, state.position_in(open_folder(lookup, store.org, store.name, store.root, store.root_path)))
+
+
+def _prune(store: Store, listing: Listing, state: State) -> bool:
+    """Rewrite this store's batches that have superseded rows, if these outweigh the table. Return whether there were any."""
+    if not is_mostly_superseded(listing, state):
+        return False
+    found = pruning.survey(listing, [each for each in listing.complete if not each.follows(state.cursors)])
+    pruning.prune(store, found, spans := [each for each in found.spans if each.is_kept_by(store.name)])
+    return bool(spans)
+
+
+def _by_writer(listing: Listing, state: State, store: str) -> list[list[Manifest]]:
+    """Return the change sets that can be compacted: a list for each of this store's writers, in the order of their numbers.
+
+    Only those up to the writer's cursor are included, and only if the store has them without a gap from the first.
+    """
+    recorded, linked = defaultdict[str, list[Manifest]](list), set()
+    for each in sorted(listing.sets, key=lambda each: each.manifest.number):
+        manifest = each.manifest
+        if manifest.store == store and manifest.number <= (cursor := state.cursors.get(manifest.writer, START)):
+            recorded[manifest.writer].append(manifest)
+            # `is_linked` means that the store has all of this writer's change sets, from the first up to this one.
+            if each.is_linked and manifest.number == cursor:
+                linked.add(manifest.writer)
+    return [recorded[writer] for writer in sorted(linked)]
+
+
+def _small_ones(manifests: Sequence[Manifest]) -> Sequence[Manifest]:
+    """Leave out the leading change sets that are larger than all later ones together, so that each row is rewritten rarely."""
+    first = 0
+    while first < len(manifests) // 2 and manifests[first].versions > sum(each.versions for each in manifests[first + 1 :]):
+        first += 1
+    return manifests[first:]
+
+
+def _merge(store: Store, listing: Listing, manifests: Sequence[Manifest], records: Records, state: State) -> None:
+    """Replace consecutive change sets of one writer with a single one that lacks their dominated versions, in one commit."""
+    evaluator, complete = listing.lookup.evaluator, [each for each in manifests if each in listing.complete]
+    # An incomplete change set that starts earlier has rows that these lack. It may be a rewrite that is still arriving.
+    manifests = [each for each in manifests if each.previous >= min(one.previous for one in complete)]
+    schema = listing.schema(complete)
+    reader = open_batches(listing, complete, schema)
+    versions = materialized(evaluator, reader.versions().node, reader.count)
+    is_filtered = is_bulk(state.tally.keys) and not versions.is_empty
+    keys = key_filter(evaluator, schema, state.key, versions) if is_filtered else ALL_KEYS
+    # Read the latest record of each of these keys. Keys without a stored record have only their first version, which dominates
+    # none.
+    relevant = records.current(keys.of_records(records.stored_in(state)), versions)
+    survivors = evaluator.run(row_versions.survivors(versions.node, records=relevant.node))
+    manifest = rewriting.rewritten_manifest(listing, manifests, survivors.estimated_rows, state.cursors)
+    kept = reader.with_values().join(for_join(evaluator.spark, survivors), [*row_versions.IDENTITY], "left_semi")
+    rewriting.post_instead(store, listing, [batches.posts(kept, manifest)], manifests)

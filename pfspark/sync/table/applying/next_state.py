@@ -1,0 +1,195 @@
+"""Compute the state that holds once the decisions of a pass are carried out."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+
+from pfspark.rules import row_decisions, row_totals
+from pfspark.rules.change_sets import START
+from pfspark.rules.row_decisions import Allowed, Wait
+from pfspark.storage.delta import local_files
+from pfspark.sync.table.applying.sending import has_change_set
+from pfspark.sync.table.change_sets.generations import store_of
+from pfspark.sync.table.comparing.decisions import Decisions
+from pfspark.sync.table.comparing.deletion_limit import Held
+from pfspark.sync.table.life.observation import Observation, Rebuild
+from pfspark.sync.table.notices import Notice
+from pfspark.sync.table.planning.plan import Plan
+from pfspark.sync.table.state.bases import Base
+from pfspark.sync.table.state.pass_state import BASE_RECORDS, State, Tally, UnsentRebuild, next_step
+
+
+def next_state(plan: Plan, decisions: Decisions, held: Held, notices: Sequence[Notice]) -> State:
+    """Return the checkpoint to store once the decisions are carried out. Nothing is written here.
+
+    It says which version of the table and which change sets have been processed, and has the new counts and the held deletions.
+    It also keeps the `notices` for the user, which later passes repeat for as long as nothing changes.
+    """
+    totals, observed = decisions.totals, plan.observed
+    last, table = observed.state, observed.table
+    earlier = [each for each in (last, observed.former_state) if each]
+    sends_deletions = observed.request.options.allowed_to_send is Allowed.ROWS_AND_DELETIONS
+    tally = _tally(decisions, _conflicts_before(observed))
+    step = next_step(max((each.step for each in observed.records.states), default=0))
+    state = State(
+        step=step,
+        first_step=last.first_step if last else step,
+        base_step=last.base_step if last else step - 1,
+        base=_base(decisions, plan.writer.number, step),
+        tally=tally,
+        detail=table.detail if table else None,
+        table_id=table.detail.id if table else None,
+        commit=table.commit if table else None,
+        stamp=local_files.commit_stamp(table.detail.location, table.commit.version) if table else "",
+        marker=last.marker if last else None,
+        padded_columns=table.padded_columns if table else None,
+        inherited=_inherited(plan),
+        altering=last.altering if last else {},
+        is_copy=plan.is_copy,
+        has_unsent_layout=plan.unsent_layout != plan.new_layout if table else None,
+        columns=(table.schema if table else plan.columns.schema).jsonValue(),
+        key=plan.columns.key,
+        writer=plan.writer.label,
+        incarnation=observed.incarnation,
+        cursors=(cursors := _cursors(plan, has_change_set(plan, decisions, held))),
+        superseding=_superseding(plan, cursors),
+        generation=observed.listing.generation,
+        folder=observed.listing.folder.id,
+        announcer=None if observed.announcer == observed.request.pair else observed.announcer,
+        settled_ranges=[*observed.listing.settled],
+        summaries={**observed.listing.summaries},
+        past_gaps=[each.id for each in plan.arrivals.past_gaps] if plan.reads_others or not last else last.past_gaps,
+        options=plan.options_digest,
+        searched_sets=observed.listing.digest if totals.unavailable else "",
+        held=[*held.by_direction],
+        rows_before_hold=_rows_before_hold(plan, held, tally),
+        unsent_rebuild=_unsent_rebuild(observed.rebuild, held, tally),
+        sends_deletions=sends_deletions or any(each.sends_deletions for each in earlier),
+        is_feed_advised=any(each.is_feed_advised for each in earlier) or bool(table and plan.columns.key and not table.has_feed),
+        known=decisions.known_rows + totals.shown_edits + totals.written,
+        notices=[*notices],
+    )
+    if plan.alteration:
+        state = state.about_to_alter(plan.alteration.inherited, plan.alteration.changes)
+    # Many records written at once, or those of a large first copy, are left out of later merges of the stored records.
+    is_base = totals.updated_records >= BASE_RECORDS or decisions.shared
+    return state.with_only(totals.updated_records, state.tally, state.base_step) if is_base else state
+
+
+def _base(decisions: Decisions, number: int, step: int) -> Base | None:
+    """Return a new base if this pass sends or receives a large first copy, and otherwise the existing base, if any.
+
+    The base names the change set of that copy, so that later passes can derive records from it. `number` is that of the change
+    set which this pass sends, and `step` that of the new state.
+    """
+    subject, table = decisions.subject, decisions.subject.table
+    # Only in a large first copy do all rows share one version.
+    if decisions.shared is None:
+        return decisions.inputs.base
+    if received := decisions.inputs.reader.first_copy:
+        writer, number, schema = received.writer, received.number, received.columns
+    else:
+        assert table is not None
+        writer, schema = subject.writer, table.schema.jsonValue()
+    return Base(step=step, writer=writer, number=number, version=decisions.shared, columns=schema, key=subject.key)
+
+
+def _inherited(plan: Plan) -> dict[str, str] | None:
+    """Return a digest of each part of the layout that the replicated table had when this table joined its generation.
+
+    A later replacement uses them to tell the settings that came from the source from those that local users have made. They are
+    carried from state to state, and change only if the table follows an ALTER. They are None while the layout is unknown.
+    """
+    last, listing = plan.observed.state, plan.observed.listing
+    if last and last.inherited is not None:
+        return last.inherited
+    layout = listing.layout or plan.new_layout
+    return layout.digests() if layout else None
+
+
+def _rows_before_hold(plan: Plan, held: Held, tally: Tally) -> dict[Wait, int]:
+    """Return the size of the affected table at the start of each hold.
+
+    A pass that sees no deletions in a direction keeps that size, because the rows that it writes must not dilute the loss.
+    """
+    last, options = plan.observed.state, plan.observed.request.options
+    is_reviewed = {Wait.PULL: options.pulls and options.delete, Wait.PUSH: plan.pushes and options.delete}
+    earlier = last.rows_before_hold if last else {}
+    kept = {direction: rows for direction, rows in earlier.items() if tally.waiting[direction] and not is_reviewed[direction]}
+    return kept | {direction: each.rows_before for direction, each in held.by_direction.items()}
+
+
+def _unsent_rebuild(rebuild: Rebuild | None, held: Held, tally: Tally) -> UnsentRebuild | None:
+    """Return the rebuild or the overwrite whose edits still wait after this pass, which has left the `tally`, or None.
+
+    One that has left the table empty has had no rows to send. The load that follows it must not be added to the former rows.
+    """
+    waits = rebuild is not None and (held.withholds_rows or not rebuild.is_sendable or not tally.table_rows)
+    return rebuild.unsent if rebuild and waits and tally.waiting[Wait.PULL] else None
+
+
+def _cursors(plan: Plan, sends: bool) -> dict[str, int]:
+    """Return the number up to which each writer's versions are processed after the pass.
+
+    That includes this table's own change set if the pass `sends` one. A change set that was applied although earlier ones are
+    missing does not advance its cursor, so that those are still applied if they arrive.
+    """
+    cursors = dict(plan.observed.cursors)
+    for each in plan.incoming:
+        # `past_gaps` are the change sets that follow missing ones.
+        if each not in plan.arrivals.past_gaps:
+            cursors[each.writer] = max(each.number, cursors.get(each.writer, each.number))
+    if sends:
+        cursors[plan.writer.label] = plan.writer.number
+    return cursors
+
+
+def _superseding(plan: Plan, cursors: Mapping[str, int]) -> dict[str, int]:
+    """Return the numbers beyond the `cursors` that may supersede the versions which applied change sets have left out.
+
+    Until the table reaches them, it may have neither version of such a row.
+    """
+    last, listing = plan.observed.state, plan.observed.listing
+    numbers = [*(last.superseding.items() if last else ())]
+    numbers += (item for each in plan.incoming for item in (each.superseded_by or {}).items())
+    if (generation := listing.generation) and generation.base is not None:
+        # An inherited change set can name earlier writers that were not inherited. Their change sets never arrive.
+        listed, founder = {each.manifest.writer for each in listing.sets}, store_of(generation.founder)
+        earlier = {writer for writer, _ in numbers if writer in generation.seen or store_of(writer) == founder} - listed
+        numbers = [each for each in numbers if each[0] not in earlier]
+    return {writer: number for writer, number in sorted(numbers) if cursors.get(writer, START) < number}
+
+
+def _tally(decisions: Decisions, conflicts: int) -> Tally:
+    """Return the running counts of keys, rows and records after the pass. `conflicts` is the number of conflicts before it."""
+    before, totals = decisions.subject.tally, decisions.totals
+    # `stored` counts all records. `writes` and `recent` count the passes and the records that later merges still cover.
+    # `unchecked` counts the row versions since the last search for superseded ones. Keys wait to be sent (PULL) or written
+    # (PUSH): `waited_for_*` counts the compared keys that did so before the pass, and `wait_for_*` those that do after it.
+    return Tally(
+        keys=before.keys + totals.new_keys,
+        rows=decisions.untouched_rows + totals.rows_after,
+        stored=before.stored + totals.updated_records,
+        writes=before.writes + 1,
+        recent=before.recent + totals.updated_records,
+        waiting_rows=decisions.untouched_waiting_rows + totals.waiting_rows,
+        table_rows=decisions.implied_rows + totals.written - totals.overwritten - totals.removed,
+        unchecked=before.unchecked + totals.sent + decisions.inputs.reader.count,
+        conflicts=conflicts + totals.new_conflicts,
+        waiting={
+            Wait.PULL: before.waiting.get(Wait.PULL, 0) - totals.waited_for_pull + totals.wait_for_pull,
+            Wait.PUSH: before.waiting.get(Wait.PUSH, 0) - totals.waited_for_push + totals.wait_for_push,
+        },
+    )
+
+
+def _conflicts_before(observed: Observation) -> int:
+    """Return how many row versions had lost a conflict before this pass.
+
+    The state normally has that count. If an earlier release has stored it without one, the records are scanned.
+    """
+    evaluator = observed.lookup.evaluator
+    if observed.tally.conflicts is not None or not observed.tally.keys:
+        return observed.tally.conflicts or 0
+    records = row_decisions.current_records(observed.records.stored_in(observed.state).node)
+    return int(evaluator.collect(evaluator.run_few(row_totals.count_conflicts(records)))["conflicts"][0].as_py())

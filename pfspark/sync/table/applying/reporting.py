@@ -1,0 +1,239 @@
+"""Describe what a pass over a table leaves out."""
+
+from __future__ import annotations
+
+import logging
+from collections import Counter
+from collections.abc import Iterator
+
+from pyspark.sql import functions as F
+
+from pfspark.model.command_lines import run, run_sql
+from pfspark.model.constants import MAX_BODY_BYTES
+from pfspark.model.units import counted, short_repr
+from pfspark.rules.row_decisions import NULL_KEY, Edit, RowAction, Situation, Wait
+from pfspark.storage.delta.quoting import table_properties
+from pfspark.sync.store import Store
+from pfspark.sync.table.applying.advice import advise_omission
+from pfspark.sync.table.change_sets import generations
+from pfspark.sync.table.comparing.decisions import Decisions
+from pfspark.sync.table.comparing.deletion_limit import Held
+from pfspark.sync.table.comparing.oversized_rows import describe_oversized_rows
+from pfspark.sync.table.comparing.replacement import Replacement
+from pfspark.sync.table.delta.user_table import APPEND_ONLY, UserTable
+from pfspark.sync.table.life import Action
+from pfspark.sync.table.life.observation import Observation
+from pfspark.sync.table.notices import Notice, PassLog
+from pfspark.sync.table.planning.plan import Plan
+from pfspark.sync.table.remedies import as_problem, keep_replicating
+from pfspark.sync.table.request import Request
+from pfspark.sync.table.rows.row_identity import RowIdentity
+from pfspark.sync.table.state.pass_state import State
+
+logger = logging.getLogger(__name__)
+
+EXAMPLES = 3
+EXAMPLE_CHARS = 60
+_LEFT_OUT = {
+    RowAction.BLOCKED: (
+        "not overwritten, because this call does not send, and both this site and another have changed them: {examples}. To "
+        "discard all local changes of the table, {refill}. To send them all, so that the later change of a row wins, {both}"
+    ),
+    RowAction.UNFIT: (
+        "not written, because Delta cannot store a partition value of the new or the present row, such as an empty string: "
+        "{examples}. Change that value, or partition the table by other columns, and then {repeat}"
+    ),
+    RowAction.APPEND_ONLY: "not updated or removed, because the table is append-only: {examples}. To allow that, {allow_changes}",
+    RowAction.CONTENDED: (
+        "not updated or removed, because other writers keep committing to the table, and Delta then aborts every MERGE: "
+        "{examples}. Pause them, or partition the table so that they write to other partitions, and then {repeat}"
+    ),
+    RowAction.ALTERED: (
+        "stored with other values than pfspark has written: {examples}. These values are not sent. Correct the rows here, or "
+        "change them at another site, and then {repeat}"
+    ),
+}
+"""What follows the number of rows in the notice about each action. `Totals` has a count under the same name."""
+
+
+def standing_notices(plan: Plan, state: State | None) -> Iterator[Notice]:
+    """Yield all notices that hold for as long as the table has a `state` and its folder does not change. No row is read."""
+    if state:
+        yield from _edits_of_receiver(plan.observed, state)
+    yield from _folder_notices(plan)
+    yield from _missing_successors(plan, state) if state and plan.pushes else ()
+    yield from state.notices if state else ()
+    yield from state.layout_notices if state and plan.pushes else ()
+
+
+def _edits_of_receiver(observed: Observation, state: State) -> Iterator[Notice]:
+    """Yield a notice if users have changed a table that this site has only ever received, and this call does not send."""
+    request, edits = observed.request, state.tally.waiting.get(Wait.PULL)
+    writers = (*state.cursors, *(state.generation.seen if state.generation else ()))
+    has_sent = request.store.name in map(generations.store_of, writers)
+    if edits and request.follows_rebuilds and not (request.options.pulls or has_sent):
+        commands = request.commands
+        yield (
+            f"users have changed {counted(edits, 'row')} here, but this site has only ever received it. To discard their "
+            f"changes, {commands.repeat('--refill')}. To send them, {commands.sending_all().repeat()}",
+            edits,
+        )
+
+
+def _missing_successors(plan: Plan, state: State) -> Iterator[Notice]:
+    """Yield a notice if the table has got pruned change sets, but not yet the versions that supersede their missing rows."""
+    if stores := " and ".join(sorted({*map(generations.store_of, state.superseding)})):
+        cause = f"it may lack rows that site {stores} has changed, because those changes have not arrived"
+        yield f"{cause}. {keep_replicating(plan.observed.request.commands)}", 1
+
+
+def _folder_notices(plan: Plan) -> Iterator[Notice]:
+    """Yield the notices about changes of other sites that have not reached this table. No row is read for them.
+
+    The causes are a schema change that a user must make first, deletions that another site holds back, and changes that have
+    arrived only in part. A call that does not write the table gets none.
+    """
+    request = plan.observed.request
+    if not request.options.pushes:
+        return
+    if prerequisites := plan.columns.prerequisites:
+        causes = " and ".join(each.cause for each in prerequisites)
+        remedy = run_sql(*(statement for each in prerequisites for statement in each.statements))
+        versions = sum(each.versions for each in plan.arrivals.ready)
+        yield f"it receives nothing, because {causes}. Its own changes are still sent. To allow that, {remedy}", max(1, versions)
+    for sync, (store, held) in plan.observed.listing.held_deletions.items():
+        if held.count and sync != plan.observed.announcer:
+            cause = f"site {store} holds {counted(held.count, 'deletion')} back, so this table still has those rows"
+            yield (
+                f"{cause}. To decide, go to that site and {run('syncs', 'held', '--lake', _lake_of(request.store, store))}",
+                held.count,
+            )
+    by_store = Counter[str]()
+    for each in plan.arrivals.waiting:
+        by_store[each.store] += max(1, each.versions)
+    for store, versions in sorted(by_store.items()):
+        cause = "some of them or earlier changes have not arrived. The table is as it was before them"
+        yield (
+            f"{counted(versions, 'change')} from site {store} must wait, because {cause}. {keep_replicating(request.commands)}",
+            versions,
+        )
+
+
+def _lake_of(local: Store, store: str) -> str:
+    """Return the location of another site's lake, for a command to run there. Without a declared one, return the local lake."""
+    # `hosts.stores` gives the name of each store's lake, and `hosts.lakes` the location for each such name.
+    hosts = local.runner.last_head().hosts.get(local.org)
+    return hosts.lakes.get(hosts.stores.get(store, ""), local.tables.where) if hosts else local.tables.where
+
+
+def row_notices(decisions: Decisions, held: Held, request: Request) -> Iterator[Notice]:
+    """Yield a notice for each reason why the pass has not sent, written or deleted some rows, with a remedy.
+
+    Examples are invalid keys, an append-only table and held deletions. The notices stay true until one of the sides changes, so
+    passes without work repeat them.
+    """
+    totals, options, commands = decisions.totals, request.options, request.commands
+    remedies = {
+        "repeat": commands.repeat(),
+        "refill": commands.repeat("--refill"),
+        "both": commands.with_direction("both").repeat(),
+        "allow_changes": run_sql(f"ALTER TABLE {request.name.sql} SET {table_properties({APPEND_ONLY: 'false'})}"),
+    }
+    if rows := totals.invalid_rows:
+        examples = _examples(decisions, f"edit = '{Edit.INVALID}'")
+        remedy = f"The other rows replicate. Correct or delete these, and then {commands.repeat()}"
+        yield f"{counted(rows, 'row')} with a key that is null or not unique: {examples}. {remedy}", rows
+    if rows := totals.oversized:
+        cause = f"a row can have at most {MAX_BODY_BYTES >> 20} MiB after compression"
+        remedy = f"The other rows replicate. Shorten or delete these, and then {commands.repeat()}"
+        yield f"{counted(rows, 'row')} not sent, because {cause}: {describe_oversized_rows(decisions, EXAMPLES)}. {remedy}", rows
+    for action, text in _LEFT_OUT.items():
+        if (rows := getattr(totals, action)) and not (action is RowAction.BLOCKED and held.withholds_rows):
+            examples = _examples(decisions, f"action = '{action}'")
+            yield f"{counted(rows, 'row')} {text.format(examples=examples, **remedies)}", rows
+    if rows := totals.unavailable:
+        cause = "a site has discarded their values for a newer version, which has not arrived"
+        yield f"{counted(rows, 'row')} not written, because {cause}. {keep_replicating(commands)}", rows
+    for direction, (rows, cause, _) in held.by_direction.items():
+        others = " with the other changes of the overwrite" if direction is Wait.PULL and held.withholds_rows else ""
+        yield f"{counted(rows, 'deletion')} held{others}, because {cause}. {commands.decide()}", rows
+    if held.withholds_rows and Wait.PULL not in held.by_direction and (rows := totals.wait_for_pull):
+        cause = "the table was overwritten, and that is sent only together with its deletions"
+        yield f"{counted(rows, 'change')} not sent, because {cause}. To send all, {commands.sending_all().repeat()}", rows
+    if options.reset and options.delete and (rows := totals.spared):
+        cause = f"a reset deletes nothing. To remove them, {commands.repeat()}"
+        yield f"{counted(rows, 'row')} that other sites have deleted stayed, because {cause}", rows
+
+
+def returned_rows(decisions: Decisions, observed: Observation, situation: Situation) -> Iterator[Notice]:
+    """Warn that the rows which the pass inserts may have been deleted here on purpose.
+
+    Without records, the pass cannot tell a row that a user has deleted from one that the table never had. This yields a notice if
+    the site has recovered from a loss. Any other site is most likely new to the table, so the warning is only logged.
+    """
+    inserted = decisions.totals.written - decisions.totals.overwritten
+    # The table's rows after the last pass do not show a deletion that was being held back then.
+    announced = observed.announced_deletions
+    has_evidence = decisions.inputs.has_synchronized_rows and not (announced and announced.count)
+    has_no_evidence = observed.state is None and not has_evidence and situation not in (Situation.RESET, Situation.REPLACEMENT)
+    if not (inserted and has_no_evidence) or all(each.only_adds_rows for each in observed.new_commits):
+        return
+    examples = _examples(decisions.materialized(), f"action = '{RowAction.WRITE}' and current is null")
+    reason = (
+        f"{counted(inserted, 'replicated row')} inserted, although users may have deleted some here: {examples}. The lake has no "
+        f"records of this table that could tell. Delete again any that should stay deleted, and then "
+        f"{observed.request.commands.repeat()}"
+    )
+    # The incarnation starts at 1, and rises when the site recovers from a loss of its data.
+    if observed.incarnation > 1 or situation.is_recovery:
+        yield reason, inserted
+    else:
+        logger.warning("%s", as_problem(observed.request.name.shown, reason))
+
+
+def report_replacement(observed: Observation, replacement: Replacement, log: PassLog) -> None:
+    """Report the results of overwriting the table with the replicated one.
+
+    This counts the removed rows, and warns about each part of the source's definition that the table did not get. After a refill,
+    it also names the version of the table in which the discarded rows can still be read.
+    """
+    table, comparison = replacement.table, replacement.comparison
+    # "expunged" counts the rows that were removed from this table.
+    log.counts["expunged"] += comparison.removed if comparison else 0
+    for each in replacement.omitted:
+        advise_omission(table.name, each)
+    if observed.action is Action.REFILL and not table.is_unwritten:
+        report_discarded_rows(
+            observed, table, f"Refilled table {table.name.shown}", comparison.removed if comparison else None, log
+        )
+
+
+def report_discarded_rows(observed: Observation, table: UserTable, cause: str, count: int | None, log: PassLog) -> None:
+    """Name the version of the table that still has the rows which a pass has discarded. `count` is None if it is unknown."""
+    version = log.previous_version = table.commit.version
+    if not observed.request.options.dry_run:
+        rows = "its local rows, which could not be read" if count is None else counted(count, "local row")
+        read = run_sql(f"SELECT * FROM {table.name.sql} VERSION AS OF {version}")
+        logger.warning("%s, and discarded %s. Version %d has them. To read it, %s.", cause, rows, version, read)
+
+
+def _examples(decisions: Decisions, condition: str) -> str:
+    """Return the first few keys whose decisions meet an SQL condition, as text for a message.
+
+    A key is shown with its column names and shortened values, and with its number of rows if it occurs more than once.
+    """
+    identity = RowIdentity(decisions.subject.schema, decisions.subject.key)
+    first = decisions.evaluator.sized_dataframe(decisions.rows).where(condition).orderBy("key").limit(EXAMPLES)
+    if not identity.key_fields:
+        return "; ".join(name for (name,) in first.selectExpr(identity.name).collect())
+    values = (F.expr(f"make_valid_utf8(CAST({each} AS STRING))") for each in identity.decoded_key().values())
+    examples = []
+    for key, copies, texts in first.select("key", "copies", F.array(*values)).collect():
+        named = zip(identity.key_fields.values(), texts, strict=True)
+        shown = (
+            "a null key"
+            if key == NULL_KEY
+            else ", ".join(f"{each.name} {short_repr(text, EXAMPLE_CHARS)}" for each, text in named)
+        )
+        examples.append(f"{shown} ({counted(copies, 'row')})" if (copies or 0) > 1 else shown)
+    return "; ".join(examples)

@@ -1,0 +1,129 @@
+"""Submit the table's edits to the folder, as one change set."""
+
+from __future__ import annotations
+
+import logging
+import uuid
+
+from pfspark.model.units import counted
+from pfspark.rules.row_decisions import Wait
+from pfspark.spark.execution.evaluator import FEW_ROWS
+from pfspark.sync.control.options import Reports
+from pfspark.sync.table.change_sets import batches
+from pfspark.sync.table.change_sets.manifests import HeldDeletions, Manifest, Overwrite, format_for
+from pfspark.sync.table.comparing.decisions import Decisions
+from pfspark.sync.table.comparing.deletion_limit import Held
+from pfspark.sync.table.comparing.oversized_rows import checking_sizes
+from pfspark.sync.table.comparing.values import outgoing_versions
+from pfspark.sync.table.delta.undo import restore_statements
+from pfspark.sync.table.life.observation import Observation
+from pfspark.sync.table.planning.plan import Plan
+from pfspark.sync.table.rows.sizing import is_bulk
+
+logger = logging.getLogger(__name__)
+
+
+def has_change_set(plan: Plan, decisions: Decisions, held: Held) -> bool:
+    """Return whether the pass has anything to tell the other sites.
+
+    That can be changed rows, new columns, a new layout, the start of a generation, or a new count of the deletions that are held
+    here. A table that is missing or about to be replaced sends nothing.
+    """
+    has_news = (
+        decisions.totals.sent or plan.must_announce or _held_deletions(plan.observed, held) != plan.observed.announced_deletions
+    )
+    return plan.observed.table is not None and bool(has_news or plan.new_layout)
+
+
+def send(plan: Plan, decisions: Decisions, held: Held, reports: Reports) -> bool:
+    """Submit the table's changed rows and their manifest to the folder, from which they replicate to the other sites.
+
+    Return False if there is nothing to send. After deletions, this also logs how to undo them. Raise OversizedRowError if a row
+    is too large.
+    """
+    if not has_change_set(plan, decisions, held):
+        return False
+    observed, writer, table = plan.observed, plan.writer, plan.observed.table
+    assert table is not None
+    generation, former_layout, overwrite = (
+        observed.listing.generation,
+        observed.former_layout,
+        _overwrite(plan, decisions.totals.sent),
+    )
+    # Bounds stay in the lake for good. Those of a table without a key are values of its rows, which must be erasable.
+    has_bounds, removed = bool(plan.columns.key) or observed.listing.folder.erase_within is None, decisions.inputs.removed
+    manifest = Manifest(
+        format=format_for(plan.columns.key, generation, overwrite),
+        id=uuid.uuid4().hex,
+        writer=writer.label,
+        previous=writer.previous,
+        number=writer.number,
+        versions=decisions.totals.sent,
+        key=plan.columns.key,
+        columns=table.schema.jsonValue(),
+        source=observed.source,
+        commit=table.commit,
+        approved=((writer.floor, writer.number),) if held.sends_approved else (),
+        generation=generation,
+        held=_held_deletions(observed, held),
+        layout=plan.new_layout,
+        former_layout=former_layout.digests() if former_layout else None,
+        overwrite=overwrite,
+        rows=decisions.implied_rows,
+        shared=decisions.shared if decisions.totals.sent else None,
+        removed=None if removed is None or (removed and not has_bounds) else (*removed,),
+    )
+    # A hint for the submission: few versions are sent, and their rows are either already read or come from a small table.
+    is_few = manifest.versions <= FEW_ROWS and (decisions.inputs.packed is not None or not is_bulk(table.estimated_rows))
+    reports.progress(0, manifest.versions)
+    with checking_sizes(batches.posts(outgoing_versions(decisions), manifest, has_bounds=has_bounds)) as posts:
+        observed.request.store.submit_rows(posts, expect_few=is_few)
+    reports.progress(manifest.versions, manifest.versions)
+    if not (observed.rebuild and decisions.implied_rows):  # a rebuild that leaves rows is routine
+        _explain_undo(observed, decisions.totals.sent_deletions)
+    return True
+
+
+def _overwrite(plan: Plan, versions: int) -> Overwrite | None:
+    """Return the manifest's note that its row `versions` (a count) come from a rebuild or an overwrite, or None if they do not.
+
+    The note has the time of the rebuild and the changes that the table had seen, by which other sites detect concurrent rebuilds.
+    A reseed needs none, because its generation says the same.
+    """
+    observed = plan.observed
+    if observed.rebuild is None or plan.starts_generation or not versions:
+        return None
+    own = {each.writer: each.number for each in plan.writer.change_sets}
+    redefines = observed.rebuild.unsent is not None and observed.rebuild.unsent.redefines
+    return Overwrite(
+        micros=observed.rebuild.micros, number=plan.writer.number, seen={**observed.cursors, **own}, redefines=redefines
+    )
+
+
+def _held_deletions(observed: Observation, held: Held) -> HeldDeletions | None:
+    """Return the announcement that tells the other sites how many deletions this site holds back for approval.
+
+    It is a new one, with the next sequence number, if the count has changed and this call sends deletions or resets the table.
+    Otherwise it is the last one, or None if there has been none.
+    """
+    options, last = observed.request.options, observed.announced_deletions
+    # To pull is to send this table's edits, so `Wait.PULL` selects the outgoing deletions.
+    count = hold.deletions if (hold := held.by_direction.get(Wait.PULL)) else 0
+    if not (options.pulls and (options.delete or options.reset)) or count == (last.count if last else 0):
+        return last
+    return HeldDeletions(sync=observed.announcer, sequence=last.sequence + 1 if last else 1, count=count)
+
+
+def _explain_undo(observed: Observation, deletions: int) -> None:
+    """Log the statement that brings back the rows which a user has deleted since the last pass.
+
+    `deletions` is the number that this pass has sent. Nothing is logged if the last pass held outgoing deletions, because its
+    version of the table already lacks the held rows.
+    """
+    state, table = observed.state, observed.table
+    if deletions and table and state and state.commit and Wait.PULL not in state.held and observed.user_commits:
+        logger.log(
+            logging.INFO if observed.request.follows_rebuilds else logging.WARNING,  # for `replicate`, deletions are routine
+            "Deleted %s. To undo all changes since the last pass, including those that arrive from other sites, run `%s`.",
+            counted(deletions, "row"), restore_statements(table, state.commit),
+        )  # fmt: skip

@@ -1,0 +1,102 @@
+"""Leave out the parts of the source's layout that would keep the replicated rows from this table.
+
+Delta evaluates a CHECK constraint or a generated column in the session of whoever writes. Rows that satisfied it at their own
+site can therefore violate it here, in another time zone or ANSI mode. Any other violation is an error.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import replace
+
+from pyspark.sql import DataFrame
+
+from pfspark.model.command_lines import run_sql
+from pfspark.spark.data.relation import Relation
+from pfspark.sync.table.change_sets.batches import open_batches
+from pfspark.sync.table.comparing.decisions import Decisions
+from pfspark.sync.table.comparing.replacement import Replacement
+from pfspark.sync.table.comparing.values import readable_decisions, rows_to_write
+from pfspark.sync.table.delta import constraints, layouts, overwriting, schema_changes
+from pfspark.sync.table.delta.constraints import Constraint, Violation, describe_unfit
+from pfspark.sync.table.delta.layouts import Layout
+from pfspark.sync.table.delta.user_table import UserTable
+from pfspark.sync.table.notices import PassLog
+from pfspark.sync.table.planning.plan import Plan, is_created_by_sync
+from pfspark.sync.table.rows.packed_rows import PackedRows
+
+
+def layout_for_copy(plan: Plan, source: Layout) -> tuple[Layout, list[str]]:
+    """Return the layout with which to create the table, and descriptions of the parts of the `source` that it lacks.
+
+    No statement can remove the expression of a generated column later, so the incoming rows are read to check it first.
+    """
+    layout, omitted = layouts.trusted(source, plan.columns.schema)
+    if not (generated := [each for each in constraints.of_layout(layout) if each.removal is None]):
+        return layout, omitted
+    reader = open_batches(plan.observed.listing, plan.incoming, plan.columns.schema)
+    versions = Relation(lambda _spark: reader.with_values().where("hash IS NOT NULL"), estimated_rows=reader.count)
+    unfit = _unfit_expressions(plan, generated, plan.observed.lookup.evaluator.sized_dataframe(versions))
+    return layout.without([each.constraint.part for each in unfit]), [*omitted, *map(describe_unfit, unfit)]
+
+
+def fit_replacement(plan: Plan, decisions: Decisions, composed: PackedRows | None, replacement: Replacement) -> Replacement:
+    """Return a replacement without the parts of its wanted layout with which Delta would refuse the overwrite.
+
+    The expressions of this site's users stay, except that a refill is the way to remove that of a generated column.
+    """
+    table, current, wanted, request = replacement.table, replacement.current, replacement.wanted, plan.observed.request
+    of_source = [*constraints.of_layout(plan.observed.listing.layout or Layout())]
+    # The others are added after the rows, by statements that check them.
+    kept = [each for each in constraints.of_layout(wanted) if each in constraints.of_layout(current)]
+    removable = [each for each in kept if each in of_source or (request.options.refill and each.removal is None)]
+    unfit = _unfit_expressions(plan, removable, _new_rows(readable_decisions(decisions), composed)) if removable else []
+    wanted, omitted = (
+        wanted.without([each.constraint.part for each in unfit]),
+        [*replacement.omitted, *map(describe_unfit, unfit)],
+    )
+    keeps_shape = overwriting.has_shape(current, table.schema, wanted, plan.columns.schema)
+    if wanted.partition_columns and not (keeps_shape or overwriting.can_partition(table)):
+        remedy = f"To get it, drop this table when its edits are sent, and then {request.commands.repeat('--refill')}"
+        omitted.append(f"its partitioning (Delta cannot partition a table that has been clustered). {remedy}")
+        wanted = wanted.without(["arrangement"])
+    return replace(replacement, wanted=wanted, omitted=omitted)
+
+
+def enforce_constraints(plan: Plan, decisions: Decisions, composed: PackedRows | None, log: PassLog) -> bool:
+    """Check the rows to write against the table's constraints, and drop those that it has inherited and that do not fit here.
+
+    Return whether any was dropped, so that the pass must read the table again. Raise RefusedError if a row violates another one.
+    """
+    table, request = plan.observed.table, plan.observed.request
+    if not (table and decisions.totals.written and (required := [*constraints.of_table(table)])):
+        return False
+    found = constraints.violations(required, _new_rows(decisions, composed), plan.columns.schema, plan.columns.key)
+    for each in found:
+        if not (each.session_cause and _is_inherited(plan, table, each.constraint)):
+            raise constraints.refusal(table.name, each)
+    if request.options.dry_run:
+        return False
+    remedy = f"Its rows replicate all the same. To see what it has, {run_sql(f'DESCRIBE DETAIL {table.name.sql}')}"
+    for each in found:
+        failure = f"refuses the rows of other sites, and must do without {describe_unfit(each)}. That has failed"
+        schema_changes.alter(table, [f"ALTER TABLE {table.name.sql} {each.constraint.removal}"], failure)
+        log.report([(f"it goes on without {describe_unfit(each)}. {remedy}", 1)])
+    return bool(found)
+
+
+def _is_inherited(plan: Plan, table: UserTable, constraint: Constraint) -> bool:
+    """Return whether the table is a copy, and the site that supplies its layout has the same constraint."""
+    is_source = any(each.layout for each in plan.writer.change_sets)
+    of_source = constraints.of_layout(plan.observed.listing.layout or Layout())
+    return not is_source and constraint in of_source and is_created_by_sync(table)
+
+
+def _new_rows(decisions: Decisions, composed: PackedRows | None) -> DataFrame:
+    return rows_to_write(decisions, composed).where("NOT is_removal")
+
+
+def _unfit_expressions(plan: Plan, candidates: Iterable[Constraint], rows: DataFrame) -> list[Violation]:
+    """Return the violations that the settings of this session may cause."""
+    found = constraints.violations([*candidates], rows, plan.columns.schema, plan.columns.key)
+    return [each for each in found if each.session_cause]

@@ -1,0 +1,299 @@
+"""Hold back the deletions that suggest a mistake, and carry out an administrator's verdict on them (`sync.control.holds`).
+
+Deletions are limited separately in each direction: `Wait.PULL` stands for those that this site sends, and `Wait.PUSH` for those
+that it receives.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, field, replace
+from typing import NamedTuple
+
+from pyspark.sql import DataFrame
+from pyspark.sql import functions as F
+
+from pfspark.errors import RefusedError
+from pfspark.model.units import counted
+from pfspark.query.syncs import sync_health
+from pfspark.rules.row_decisions import Allowed, Wait
+from pfspark.rules.row_totals import CONDITIONS
+from pfspark.spark.data.conversion import struct
+from pfspark.spark.data.relation import Relation
+from pfspark.spark.graph.dag import rule
+from pfspark.sync.control.holds import HELD, STILL_HELD, Holds
+from pfspark.sync.control.requests import Command
+from pfspark.sync.table.change_sets.manifests import Manifest
+from pfspark.sync.table.comparing.decisions import Decisions, decide
+from pfspark.sync.table.comparing.overwritten_rows import warn_about_earlier_edits, written_by
+from pfspark.sync.table.life import Loss, verdicts
+from pfspark.sync.table.life.observation import Rebuild
+from pfspark.sync.table.request import Request
+from pfspark.sync.table.rows.row_identity import RowIdentity
+from pfspark.sync.table.state.pass_state import State, UnsentRebuild
+
+_INSEPARABLE = (
+    "the rejected overwrite is too old to tell its rows from other edits. Approve it, or discard all of these with --refill"
+)
+
+
+class Limit(NamedTuple):
+    """What decides whether the deletions of a pass are held.
+
+    Attributes:
+        rows: The option `max_delete`.
+        rebuild: The unsent rebuild or overwrite of the table, if any. `receives_rebuild` is whether it applies another site's.
+        state: The state of the last pass, which shows the earlier holds.
+        path: The path of the folder, under which held deletions are listed.
+    """
+
+    rows: int
+    rebuild: Rebuild | None
+    receives_rebuild: bool
+    state: State | None
+    path: str
+
+
+class Hold(NamedTuple):
+    """The number of deletions that are held in one direction, the cause, and how many rows the table had before them."""
+
+    deletions: int
+    cause: str
+    rows_before: int
+
+
+@dataclass(frozen=True)
+class Held:
+    """What the limit has done.
+
+    Attributes:
+        by_direction: The directions in which it holds deletions back.
+        rows: These deletions, one row each, as `pfspark syncs held` lists them.
+        sends_approved: Whether an administrator has approved the deletions that the pass sends.
+        withholds_rows: Whether an overwrite waits as a whole, although the options would let the pass send its rows.
+    """
+
+    by_direction: Mapping[Wait, Hold] = field(default_factory=dict)
+    rows: Relation = Relation.empty(struct(HELD))
+    sends_approved: bool = False
+    withholds_rows: bool = False
+
+
+def require_valid_keys(decisions: Decisions, request: Request, former: State | None) -> None:
+    """Raise RefusedError if a user's reseed would leave out too many rows, because their key is null or not unique.
+
+    Too many is more than the deletion limit and half of the table. If the key differs from that of the `former` state, which is
+    the last checkpoint before the reseed, one row is too many.
+    """
+    loss = Loss(decisions.totals.invalid_rows, decisions.implied_rows)
+    is_wrong_key = loss.rows and former and former.key != decisions.subject.key  # a new key must identify every row
+    if request.options.reseed and (is_wrong_key or loss.exceeds(request.options.limit)):
+        raise RefusedError(
+            f"Table {request.name.shown} was not reseeded, because the key ({', '.join(decisions.subject.key)}) of "
+            f"{loss.rows:,} of its {counted(loss.before, 'row')} is null or not unique, so the other sites would lose them. "
+            f"Nothing was changed. Correct or delete these rows, or choose another --key, and then {request.commands.reseed()}."
+        )
+
+
+def limit_deletions(decisions: Decisions, limit: Limit, holds: Holds) -> tuple[Decisions, Held]:
+    """Hold back mass deletions in each direction, and return the remaining decisions and a description of what is held.
+
+    Deletions are held if they exceed the limit and half of the table. A verdict, a higher limit or the return of the rows
+    releases them. If the pass sends a rebuild whose loss was already checked as a whole, only the received deletions are limited.
+    """
+    rebuild = limit.rebuild
+    held = Held(sends_approved=bool(rebuild and rebuild.is_approved))
+    if rebuild and not rebuild.is_sendable and decisions.mode.sends is not Allowed.NOTHING:
+        decisions, held = _sending_nothing(decisions), replace(held, withholds_rows=True)
+    for direction in [Wait.PUSH] if rebuild and rebuild.is_counted else Wait:
+        decisions, held = _limit_direction(decisions, limit, held, direction, holds)
+    return decisions, held
+
+
+def _limit_direction(decisions: Decisions, limit: Limit, held: Held, direction: Wait, holds: Holds) -> tuple[Decisions, Held]:
+    """Apply the limit to the deletions that are sent, or to those that are received. Return updated `decisions` and `held`.
+
+    Both are unchanged if the deletions are within the limit and none was held before. Otherwise approved deletions go ahead,
+    rejected ones are undone, and the rest are held. Those that their own site has approved are exempt.
+    """
+    is_pull, evaluator, subject = direction is Wait.PULL, decisions.evaluator, decisions.subject
+    count = decisions.totals.deleted_rows if is_pull else decisions.totals.received_deletions
+    earlier, overwrite = holds.current.get(direction), limit.rebuild.unsent if is_pull and limit.rebuild else None
+    loss = _loss(decisions, limit, direction, count, earlier)
+    # The edits of other sites can bring all rows back. A rejection must still discard those that the overwrite has written.
+    if overwrite and earlier and not count and verdicts.on_overwrite(evaluator, overwrite, holds) is Command.REJECT:
+        if undone := _undo_overwrite(decisions.materialized(), overwrite, Relation.empty(struct("key string"))):
+            return undone, held
+        entries = holds.listed.where(lambda column: column("direction") == str(Wait.PULL))
+        return _sending_nothing(decisions), _overwrite_held(Hold(earlier.count, _INSEPARABLE, loss.before), entries)
+    # Enough rows have come back to make the loss smaller than what was held, and no verdict (`holds.request`) is pending.
+    is_filled_again = earlier is not None and loss.rows < earlier.count and not holds.request
+    if not (loss.exceeds(limit.rows) or (count and earlier and not is_filled_again)):
+        return decisions, held
+    decisions = decisions.materialized()
+    deletions = _deletions(
+        decisions.rows.node,
+        approvals=_approvals(decisions.inputs.reader.listing.complete).node,
+        direction=direction,
+        statement=verdicts.overwrite_id(overwrite) if overwrite else None,
+        path=limit.path,
+        name=RowIdentity(subject.schema, subject.key).name,
+    )
+    reviewed = evaluator.run(holds.review(deletions))
+    [totals] = evaluator.collect(_totals(reviewed.node)).to_pylist()
+    loss = _loss(decisions, limit, direction, totals["limited"], earlier)
+    if not (loss.exceeds(limit.rows) or totals["were_held"]):
+        return decisions, held
+    cause = _describe(loss, limit.rows, direction) if loss.exceeds(limit.rows) else STILL_HELD
+    if overwrite:
+        return _decide_overwrite(decisions, overwrite, reviewed, Hold(reviewed.estimated_rows, cause, loss.before), holds)
+    undecided, approved, rejected = (
+        evaluator.run(_with_verdict(reviewed.node, verdict=each)) for each in (None, Command.APPROVE, Command.REJECT)
+    )
+    hold = {} if undecided.is_empty else {direction: Hold(undecided.estimated_rows, cause, loss.before)}
+    held = replace(
+        held,
+        by_direction={**held.by_direction, **hold},
+        rows=held.rows.union(undecided),
+        sends_approved=held.sends_approved or (is_pull and not approved.is_empty),
+    )
+    return _decide_without_deletions(decisions, direction, approved, rejected), held
+
+
+def _decide_overwrite(
+    decisions: Decisions, overwrite: UnsentRebuild, deletions: Relation, hold: Hold, holds: Holds
+) -> tuple[Decisions, Held]:
+    """Send, undo or hold an overwrite as a whole, given its `deletions` and the `hold` that describes them."""
+    verdict = verdicts.on_all(decisions.evaluator, deletions, holds)
+    if verdict is Command.APPROVE:
+        return decisions, Held(sends_approved=True)
+    if verdict is Command.REJECT:
+        if undone := _undo_overwrite(decisions, overwrite, deletions):
+            return undone, Held()
+        hold = hold._replace(cause=_INSEPARABLE)
+    return _sending_nothing(decisions), _overwrite_held(hold, deletions)
+
+
+def _undo_overwrite(decisions: Decisions, overwrite: UnsentRebuild, deletions: Relation) -> Decisions | None:
+    """Decide again, so that the rows of the `deletions` come back, and those that an overwrite has written are discarded.
+
+    Other edits are kept. Return None if they cannot be told from those of the overwrite.
+    """
+    if (discarded := written_by(overwrite, decisions)) is None:
+        return None
+    assert decisions.subject.table is not None
+    warn_about_earlier_edits(overwrite, decisions.subject.table)
+    undoing = replace(decisions, inputs=replace(decisions.inputs, discarded=discarded))
+    return _decide_without_deletions(undoing, Wait.PULL, Relation.empty(deletions.columns), deletions)
+
+
+def _overwrite_held(hold: Hold, entries: Relation) -> Held:
+    """Return the result of the limit for an overwrite that waits as a whole, and is listed with these `entries`."""
+    return Held({Wait.PULL: hold}, entries.select(struct(HELD)), withholds_rows=True)
+
+
+def _sending_nothing(decisions: Decisions) -> Decisions:
+    """Decide again, so that all edits of the table wait."""
+    return decide(decisions.subject, decisions.inputs, replace(decisions.mode, sends=Allowed.NOTHING))
+
+
+def _decide_without_deletions(decisions: Decisions, direction: Wait, approved: Relation, rejected: Relation) -> Decisions:
+    """Decide again, so that only the `approved` deletions of one direction go ahead, and the `rejected` ones are undone."""
+    inputs = replace(decisions.inputs, approved=decisions.inputs.approved.union(approved))
+    if not rejected.is_empty:
+        records = decisions.evaluator.run(_undo_rejected_deletions(inputs.records.node, rejected=rejected.node))
+        # Even a call that only sends writes these rows. Their records would otherwise lack rows that the other sites have.
+        restored = rejected.select(struct("key string")) if direction is Wait.PULL else inputs.restored
+        inputs = replace(inputs, records=records, restored=restored)
+    mode = decisions.mode
+    limited = replace(mode, sends=Allowed.ROWS) if direction is Wait.PULL else replace(mode, writes=Allowed.ROWS)
+    return decide(decisions.subject, inputs, limited)
+
+
+def _loss(decisions: Decisions, limit: Limit, direction: Wait, deletions: int, earlier: sync_health.Hold | None) -> Loss:
+    """Return by how many rows these deletions shrink the other sites' tables (PULL) or this one (PUSH), and the size before.
+
+    New rows make up for deleted ones in a rebuild, and in a table without a key, where an update is a deletion and an insertion.
+    Those of another site's rebuild do not make up for the deletions of an `earlier` hold, whose rows only this site still has.
+    While deletions are held, the size is the one at which the hold began.
+    """
+    totals, state = decisions.totals, limit.state
+    if direction is Wait.PULL:
+        rows, inserted, is_rebuild = totals.rows_before, totals.sent_insertions, limit.rebuild is not None
+    else:
+        rows, inserted, is_rebuild = totals.rows_in_table, totals.written - totals.overwritten, limit.receives_rebuild
+    # The rows that the pass has not compared, plus those that the compared keys had on the side that loses rows.
+    before = decisions.untouched_rows + rows
+    if state and state.has_hold(direction):  # the rows that were inserted since then must not dilute the loss
+        before = state.rows_before_hold.get(direction, 0) or min(before, deletions)
+    if earlier and direction is Wait.PUSH and is_rebuild:
+        inserted = min(inserted, max(deletions - earlier.count, 0))
+    return Loss(deletions - inserted if is_rebuild or not decisions.subject.key else deletions, before)
+
+
+def _describe(loss: Loss, limit: int, direction: Wait) -> str:
+    """Return why deletions are held, as a clause for the message to the user."""
+    where = "at the other sites" if direction is Wait.PULL else "here"
+    # `loss` is the pair (lost rows, rows before). `max` keeps the total from being less than the lost rows.
+    return f"the limit is {limit:,}, and they would delete {loss.rows:,} of {counted(max(loss), 'row')} {where}"
+
+
+def _approvals(manifests: Iterable[Manifest]) -> Relation:
+    """Return the deletions that were approved at the site that sent them, as ranges of version numbers.
+
+    Each row has the sender (`writer`) and a range that excludes `above` and includes `last`. Deletions in these ranges need no
+    second approval here.
+    """
+    rows = ({"writer": each.writer, "above": above, "last": last} for each in manifests for above, last in each.approved)
+    return Relation.of(rows, "writer string, above bigint, last bigint")
+
+
+@rule(f"key string, {HELD}, is_exempt boolean")
+def _deletions(
+    decisions: DataFrame, *, approvals: DataFrame, direction: Wait, statement: str | None, path: str, name: str
+) -> DataFrame:
+    """Return one row for each deletion of a direction, in the columns of the list of held deletions.
+
+    `deletion` is the ID to which a verdict applies. For a received deletion it includes the version, so that the verdict does not
+    cover a later deletion of the same key, and for that of an overwrite the `statement`. `is_exempt` is true if the sending site
+    has approved it. `name` is the SQL expression that describes the row to the user.
+    """
+    is_push = F.lit(direction is Wait.PUSH)
+    # A version is identified by its sender (`origin`) and its number (`cn`).
+    covers = is_push & F.expr("winner.origin = writer and winner.cn > above and winner.cn <= last")
+    is_deletion = CONDITIONS["received_deletions" if direction is Wait.PUSH else "deleted_rows"]
+    rows = decisions.where(is_deletion).join(F.broadcast(approvals.distinct()), covers, "left")
+    version = F.when(is_push, F.concat_ws(":", "winner.origin", "winner.cn"))
+    return rows.select(
+        "key", F.concat_ws(" ", F.lit(str(direction)), "key", version, F.lit(statement).cast("string")).alias("deletion"),
+        F.lit(str(direction)).alias("direction"), F.lit(path).alias("path"), F.expr(name).alias("name"),
+        F.col("writer").isNotNull().alias("is_exempt"),
+    )  # fmt: skip
+
+
+@rule("limited bigint, were_held bigint")
+def _totals(reviewed: DataFrame) -> DataFrame:
+    """Count the deletions that no other site has approved (`limited`), and those of them that were held before."""
+    return reviewed.where("not is_exempt").agg(F.count("*").alias("limited"), F.count_if("was_held").alias("were_held"))
+
+
+@rule(like="reviewed")
+def _with_verdict(reviewed: DataFrame, *, verdict: Command | None) -> DataFrame:
+    """Return the deletions with the given verdict, or the undecided ones for None. Exempt ones count as approved."""
+    return reviewed.where(F.when(F.col("is_exempt"), Command.APPROVE).otherwise(F.col("verdict")).eqNullSafe(F.lit(verdict)))
+
+
+@rule(amends="records", needs=("records", "rejected"))
+def _undo_rejected_deletions(records: DataFrame, *, rejected: DataFrame) -> DataFrame:
+    """Return the records, changed so that the next decision brings back the rows whose deletion was rejected.
+
+    Their recorded hash is cleared, as if the table had never had them. A row that a user has deleted here is then written again.
+    One that another site has deleted is sent as an insertion, which supersedes that deletion.
+    """
+    rows = records.join(rejected.select("key", "direction"), "key", "left")
+    # `direction` is null for the keys that were not rejected. `seen` has the versions of the key that the table has had.
+    cleared = {
+        "hash": F.when(F.col("direction").isNull(), F.col("hash")),
+        "seen": F.when(~F.col("direction").eqNullSafe(Wait.PUSH), F.col("seen")),
+    }
+    return rows.withColumns(cleared).select(*records.columns)

@@ -1,0 +1,304 @@
+"""Read what a pass compares for each key: the table's row, the incoming row versions and the record.
+
+A table without a key gets a generated key for each row.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+from datetime import UTC, datetime, timedelta
+
+from pyspark.sql import DataFrame
+
+from pfspark.rules import row_decisions, row_instances, row_versions
+from pfspark.rules.row_decisions import CHANGED, REFUSED, ROWS, SETTINGS, TARGETS, Situation, Wait
+from pfspark.spark.data.conversion import struct
+from pfspark.spark.data.relation import Relation
+from pfspark.spark.graph.dag import rule
+from pfspark.sync.table.change_sets.batches import BatchReader, open_batches
+from pfspark.sync.table.comparing.recount import recount
+from pfspark.sync.table.comparing.scope import Scope, unless_unreadable
+from pfspark.sync.table.delta.fallbacks import try_read
+from pfspark.sync.table.delta.keyless import Multiset, pack_appended, read_multiset
+from pfspark.sync.table.delta.row_lookup import look_up_rows
+from pfspark.sync.table.planning.plan import Plan
+from pfspark.sync.table.planning.situation import NUMBERS_PER_COMMIT
+from pfspark.sync.table.rows.bounds import Bounds
+from pfspark.sync.table.rows.key_filter import ALL_KEYS, KeyFilter, key_filter
+from pfspark.sync.table.rows.packed_rows import PackedRows
+from pfspark.sync.table.rows.sizing import is_bulk, lazy, materialized, planned, reusable
+from pfspark.sync.table.state import bases
+from pfspark.sync.table.state.bases import Base
+
+_EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
+
+
+@dataclass(frozen=True)
+class Inputs:
+    """The data from which a pass decides about each key: the table's `rows`, the `incoming` versions and the `records`.
+
+    Later steps fill in `targets` (the hashes of rows that were looked up), `approved` (the keys whose deletion may go ahead),
+    `refused` (those that the table cannot take), `discarded` (those whose edits are undone) and `restored` (those whose deletions
+    are).
+
+    Attributes:
+        reader: The incoming change sets.
+        keys: A filter that accepts every key in scope, and every incoming one.
+        packed: The table's rows in scope with their values, unless all rows are compared or there are none.
+        multiset: All rows of a table without a key, if they are compared.
+        has_synchronized_rows: Whether a pass is missing from the records, and the rows just after it could be read.
+        base: The base, if any, with its count of expensive reads updated for this pass.
+        removed: For a table without a key, ranges of column values that include every deleted row, or None if unknown.
+    """
+
+    scope: Scope
+    reader: BatchReader
+    keys: KeyFilter
+    packed: PackedRows | None
+    multiset: Multiset | None
+    settings: Relation
+    rows: Relation
+    incoming: Relation
+    records: Relation
+    has_synchronized_rows: bool
+    base: Base | None
+    removed: Sequence[Bounds] | None
+    targets: Relation = Relation.empty(struct(TARGETS))
+    approved: Relation = Relation.empty(struct("key string"))
+    refused: Relation = Relation.empty(struct(REFUSED))
+    discarded: Relation = Relation.empty(struct("key string"))
+    restored: Relation = Relation.empty(struct("key string"))
+
+
+def read_inputs(plan: Plan, scope: Scope) -> Inputs:
+    """Read what is compared for each key in scope: the table's row, the incoming versions and the record.
+
+    Unless all rows are compared, only the records of changed and incoming keys are read. If the records lack an earlier pass,
+    they are completed with the versions that the table is known to have had. Small inputs are materialized, and large ones stay
+    lazy until the decisions read them.
+    """
+    observed, evaluator, table = plan.observed, plan.observed.lookup.evaluator, plan.observed.table
+    reader, settings = open_batches(observed.listing, plan.incoming, plan.columns.schema), _settings(plan)
+    scope, packed, removed = _with_rows_without_key(plan, scope, settings)
+    stored, versions, keys = observed.records.stored_in(observed.state), reader.versions(), ALL_KEYS
+    # Whether the table's history, or its own change sets, show that it has had versions which the records lack.
+    has_proof = plan.unrecorded_write is not None or any(each.writer == plan.writer.label for each in plan.incoming)
+    narrows = observed.tally.keys > 0 and not scope.is_full
+    versions = materialized(evaluator, versions.node, reader.count) if narrows or has_proof else reusable(evaluator, versions)
+    if narrows:
+        keys = _key_filter(plan, scope.changed, versions, removed)
+        wanted = scope.changed.estimated_rows + versions.estimated_rows
+        known, base = _with_base(plan, keys.of_records(stored), keys, wanted)
+        records = observed.records.current(known, scope.changed, versions)
+        if (unsent := _with_unsent_edits(plan, scope, records)) is None:
+            return read_inputs(plan, Scope(Relation.empty(struct(CHANGED)), is_full=True))
+        scope = unsent
+    else:
+        known, base = _with_base(plan, stored, keys, observed.tally.keys)
+        records = evaluator.run_or_plan(row_decisions.current_records(known.node))
+    synchronized = _rows_after_unrecorded_pass(plan, versions, records)
+    if has_proof:
+        proven = _proven_versions(plan, versions, synchronized, settings)
+        records = evaluator.run(row_decisions.with_proven(records.node, proven=proven))
+    if table and plan.columns.key and not (scope.is_full or scope.changed.is_empty):
+        packed = look_up_rows(evaluator, table, plan.columns.key, scope.changed, keys)
+    incoming = evaluator.run_or_plan(row_versions.by_key(versions.node, are_keys_unique=reader.are_keys_unique))
+    multiset = None
+    # Get the key and the hash of each row in scope. `packed` has the changed rows if not all rows are compared.
+    if packed and scope.rows and scope.rows.removed:
+        arguments = {"changed": scope.changed.node, "records": records.node, "versions": versions.node}
+        rows = evaluator.run(row_instances.with_recounted_keys(packed.hashes(), **arguments, prefix=plan.new_keys.node))
+    elif packed:
+        rows = evaluator.run(packed.hashes())
+    elif table is None or table.is_unwritten or not scope.is_full:
+        rows = Relation.empty(struct(ROWS))
+    elif plan.columns.key:
+        rows = reusable(evaluator, lazy(table.hashed_rows(plan.columns.key), ROWS, table.estimated_rows))
+    else:
+        multiset = read_multiset(evaluator, table, plan.new_keys)
+        instances = row_instances.without_unsent_deletions(records.node) if _takes_equal_rows_for_new(plan) else records.node
+        keyed = multiset.keyed_hashes(instances, versions.node, pairs=_may_have_unrecorded_rows(plan, synchronized))
+        rows = reusable(evaluator, planned(evaluator, keyed, max(table.estimated_rows, observed.tally.keys)))
+    return Inputs(
+        scope, reader, keys, packed, multiset, settings, rows, incoming, records, synchronized is not None, base, removed
+    )
+
+
+def _with_rows_without_key(
+    plan: Plan, scope: Scope, settings: Relation
+) -> tuple[Scope, PackedRows | None, Sequence[Bounds] | None]:
+    """For a table without a key, read the rows that users have changed, and add their generated keys to the scope.
+
+    Return the new scope, these rows, and ranges of column values that include all removed rows (empty if none was removed, None
+    if unknown). If the changes cannot be read, the scope becomes the whole table. For a table with a key, or one with no such
+    changes to read, the scope is unchanged and there are no rows.
+    """
+    table, evaluator, rows = plan.observed.table, plan.observed.lookup.evaluator, scope.rows
+    if table is None or rows is None:
+        return scope, None, None if plan.columns.key or scope.is_full else ()
+    appended, removed = rows.inserted, rows.removed
+    if removed is not None:
+        if counted := unless_unreadable(table, lambda: recount(plan, table, appended, removed)):
+            return replace(scope, changed=counted.changed), counted.packed, counted.bounds
+    elif packed := unless_unreadable(table, lambda: pack_appended(evaluator, table, appended, plan.new_keys)):
+        return (
+            replace(scope, changed=evaluator.run(row_instances.as_insertions(packed.hashes(), settings=settings.node))),
+            packed,
+            (),
+        )
+    return Scope(scope.changed, is_full=True), None, None
+
+
+def _key_filter(plan: Plan, changed: Relation, versions: Relation, removed: Sequence[Bounds] | None) -> KeyFilter:
+    """Return a filter that accepts the changed and the incoming keys, so that reads of the table and its records can skip data.
+
+    For a small table it accepts everything, because reading all costs less than computing a filter. For a table without a key, it
+    is also limited to the value ranges of the removed rows, if all senders have supplied these.
+    """
+    observed = plan.observed
+    if not is_bulk(observed.tally.keys) or (changed.is_empty and versions.is_empty):
+        return ALL_KEYS
+    keys = key_filter(observed.lookup.evaluator, plan.columns.schema, plan.columns.key, changed, versions)
+    of_writers = [removed, *(each.removed for each in plan.incoming if each.versions)]
+    if any(each is None for each in of_writers):
+        return keys
+    return keys.within([bounds for each in of_writers for bounds in each or ()], plan.columns.schema)
+
+
+def _with_base(plan: Plan, stored: Relation, keys: KeyFilter, count: int) -> tuple[Relation, Base | None]:
+    """Return the `stored` records plus those derived from the base, and the updated base for the next checkpoint.
+
+    The keys of a large first copy have no stored record until they change, so their records are derived from the batches of that
+    copy. Only the batches that the filter `keys` may match are read. `count` is about how many keys are wanted. Without a base,
+    return `stored` and None.
+
+    The base counts the passes that had to read most of its batches, so that its records can be stored once deriving them costs
+    too much. The returned base has that count updated for this pass.
+    """
+    records, state = plan.observed.records, plan.observed.state
+    if state is None or state.base is None:
+        return stored, None
+    # An empty list of bounds matches no batch, whereas None matches all.
+    batches = records.base_batches(state) if count and keys.bounds != [] else {}
+    read = bases.batches_within(batches, keys.bounds)
+    base = state.base.after_pass(listed=plan.observed.listing.complete, keys=count, read=len(read), batches=len(batches))
+    return records.with_implied(stored, state, read, keys), base
+
+
+def _with_unsent_edits(plan: Plan, scope: Scope, records: Relation) -> Scope | None:
+    """Extend the scope with the incoming keys that have a local edit which an earlier pass has not sent.
+
+    The change feed no longer lists these edits, so their rows must be looked up before an incoming version is applied. Return
+    None if there are such keys in a table that has no key columns by which to look them up. All rows must then be compared.
+    """
+    # `Wait.PULL` counts the keys with an unsent local edit.
+    if scope.has_waiting_keys or not (plan.incoming and plan.observed.tally.waiting.get(Wait.PULL)):
+        return scope
+    changed = plan.observed.lookup.evaluator.run(_with_waiting(scope.changed.node, records=records.node))
+    return replace(scope, changed=changed) if plan.columns.key or changed.count == scope.changed.count else None
+
+
+def _settings(plan: Plan) -> Relation:
+    """Return one row with the values from which the pass builds the row versions that it sends.
+
+    These are the label of this `writer`, the range of numbers that it may use (above `floor`, up to `number`), and the time of
+    the table's last change. If the folder has lost some of its versions, `resend_above` is the number after which they are sent
+    again.
+    """
+    observed, writer = plan.observed, plan.writer
+    latest = observed.user_commits[0].commit if observed.user_commits else observed.table and observed.table.commit
+    settings = {
+        "writer": writer.label,
+        "floor": writer.floor,
+        "number": writer.number,
+        "latest_at": latest and _EPOCH + timedelta(microseconds=latest.micros),
+        "resend_above": writer.previous if plan.situation is Situation.RESEND else None,
+    }
+    return Relation.of([settings], SETTINGS)
+
+
+def _takes_equal_rows_for_new(plan: Plan) -> bool:
+    """Return whether a row that equals one whose deletion was not sent is a new row, in a table without a key.
+
+    It is if the options leave out deletions: the other sites keep the former row, and must get the new one too. Otherwise it
+    takes the place of the former row. That ends a hold, and lets an overwrite or a RESTORE bring a row back without doubling it.
+    """
+    observed, table, state = plan.observed, plan.observed.table, plan.observed.state
+    if not (table and state and plan.situation is Situation.ROUTINE and observed.shows_all_edits):
+        return False
+    if observed.request.options.delete or state.has_hold(Wait.PULL):
+        return False
+    return not (state.unsent_rebuild or any(map(table.is_overwritten_by, observed.user_commits)))
+
+
+def _may_have_unrecorded_rows(plan: Plan, synchronized: Relation | None) -> bool:
+    """Return whether a row without a record may have come from another site, in a table without a key.
+
+    If so, the caller matches it with an equal replicated row, instead of sending a duplicate. That is the case when the table is
+    new or reset, or when the records may lack a write of the sync and the rows just after it (`synchronized`) are unknown.
+    Otherwise such a row is a user's insertion, even if another site has inserted an equal one.
+    """
+    if not plan.situation.is_recovery:
+        return plan.situation is not Situation.ROUTINE
+    state = plan.observed.state
+    # The log reaches back to the last pass, and nothing suggests that the sync has written the table since then.
+    has_all_writes = state and plan.observed.has_all_commits and not (state.is_in_doubt or plan.unrecorded_write)
+    return synchronized is None and not has_all_writes
+
+
+def _version_after_unrecorded_pass(plan: Plan) -> int | None:
+    """Return the table's version after the last pass that is missing from the records, or None if no such version is known.
+
+    Records can lack a pass after a restore of the lake, for example, but the table's history still shows its write. In a table
+    without a key, a later change set also counts: equal rows are told apart only by how many there are, so they must be counted
+    at a version that has all the rows which the table has sent.
+    """
+    table, written = plan.observed.table, plan.unrecorded_write.commit.version if plan.unrecorded_write else None
+    if table is None or plan.columns.key or (plan.observed.state and written is None):
+        return written
+    versions = [each.commit.version for each in plan.writer.change_sets] + ([] if written is None else [written])
+    return max(versions) if versions and table.history.at(max(versions)) else None  # a shorter history could hide a later write
+
+
+def _rows_after_unrecorded_pass(plan: Plan, versions: Relation, records: Relation) -> Relation | None:
+    """Return the key and the hash of each row that the table had after the last pass that is missing from the records.
+
+    These rows show which replicated versions the table has already had. Return None if there is no such pass, or if that version
+    of the table can no longer be read.
+    """
+    table, evaluator, version = plan.observed.table, plan.observed.lookup.evaluator, _version_after_unrecorded_pass(plan)
+    if table is None or version is None:
+        return None
+
+    def read() -> Relation:
+        if plan.columns.key:
+            return evaluator.run(lazy(table.hashed_rows(plan.columns.key, version), ROWS, table.estimated_rows).node)
+        multiset = read_multiset(evaluator, table, plan.new_keys, version)
+        return evaluator.run(multiset.keyed_hashes(records.node, versions.node, pairs=True))
+
+    return try_read(read, f"Pairing the rows of {table.name.shown} by content, because version {version} cannot be read")
+
+
+def _proven_versions(plan: Plan, versions: Relation, synchronized: Relation | None, settings: Relation) -> DataFrame:
+    """Return those of the incoming `versions` that the table has had, although the records do not show it.
+
+    These are the ones that it has sent itself, and those that equal the `synchronized` rows, which it had just after the missing
+    pass. Adding them to the records keeps them from being treated as new.
+    """
+    version = None if synchronized is None else _version_after_unrecorded_pass(plan)
+    # Convert the Delta version of the `synchronized` rows to the scale on which this table numbers its row versions.
+    numbers = [] if version is None else [{"written_cn": version * NUMBERS_PER_COMMIT}]
+    lacks_insertions = not plan.columns.key and any(each.superseded_by is not None for each in plan.incoming)
+    return row_decisions.proven_versions(
+        row_instances.with_implied_insertions(versions.node) if lacks_insertions else versions.node,
+        written=(Relation.empty(struct(ROWS)) if synchronized is None else synchronized).node,
+        settings=settings.node,
+        written_cn=Relation.of(numbers, "written_cn bigint").node,
+    )
+
+
+@rule(CHANGED, drives=("changed", "records"))
+def _with_waiting(changed: DataFrame, *, records: DataFrame) -> DataFrame:
+    """Add the keys whose records show an unsent edit to the `changed` keys."""
+    return changed.join(records.where(row_decisions.is_waiting(Wait.PULL)).select("key"), "key", "full")

@@ -1,0 +1,72 @@
+"""Leave out the rows that are too large for a batch, so that the others are sent.
+
+Only its compression shows whether a row is too large, and hardly any table has such a row. A pass therefore just tries to send.
+If that fails, its next attempt measures the rows. The record of an oversized row keeps its size until a user changes the row.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+from pyspark.sql import Column, DataFrame
+from pyspark.sql import functions as F
+
+from pfspark.errors import LakeError
+from pfspark.rules.row_decisions import REFUSED, Edit, size_in
+from pfspark.spark.runtime.quiet_logging import suppress_error_logs
+from pfspark.storage.failures import SPARK_ERRORS
+from pfspark.sync.table.comparing.decisions import Decisions
+from pfspark.sync.table.comparing.values import outgoing_versions
+from pfspark.sync.table.comparing.write_limits import decide_without
+from pfspark.sync.table.delta.write_errors import is_raised
+from pfspark.sync.table.rows import encoding
+from pfspark.sync.table.rows.row_identity import RowIdentity
+from pfspark.sync.table.rows.sizing import lazy
+
+_TOO_LARGE = "A row is too large for a batch"
+
+
+class OversizedRowError(Exception):
+    """A row of the change set is too large. Nothing was sent."""
+
+
+def _is_too_large() -> Column:
+    return F.length("body") > encoding.MAX_ROW_BYTES
+
+
+@contextmanager
+def checking_sizes(posts: DataFrame) -> Iterator[DataFrame]:
+    """Yield the posts of a change set for their submission, and raise OversizedRowError if a body turns out too large."""
+    try:
+        with suppress_error_logs():
+            yield posts.withColumn("body", F.when(_is_too_large(), F.raise_error(_TOO_LARGE)).otherwise(F.col("body")))
+    except (LakeError, *SPARK_ERRORS) as error:
+        if is_raised(error, _TOO_LARGE):
+            raise OversizedRowError from error
+        raise
+
+
+def leave_out_oversized_rows(decisions: Decisions) -> Decisions:
+    """Encode the rows to send, and decide again without those that are too large."""
+    table, totals = decisions.subject.table, decisions.totals
+    if not (table and totals.sent_rows):
+        return decisions
+    batches = encoding.encode(outgoing_versions(decisions), table.schema, stores_keys=True, lists_keys=True)
+    refusal = F.concat_ws(" ", F.lit(str(Edit.OVERSIZED)), F.length("body"))
+    refused = batches.where(_is_too_large()).select(F.explode("keys").alias("key"), refusal.alias("refusal"))
+    return decide_without(decisions, decisions.evaluator.run(lazy(refused, REFUSED, max(table.estimated_rows, totals.sent)).node))
+
+
+def describe_oversized_rows(decisions: Decisions, count: int) -> str:
+    """Name the first few oversized rows, each with its size. Without a key, this reads the table."""
+    table = decisions.subject.table
+    assert table is not None
+    oversized = decisions.evaluator.sized_dataframe(decisions.rows).where(F.col("edit") == Edit.OVERSIZED)
+    identity = RowIdentity(table.schema, decisions.subject.key)
+    first = oversized.orderBy("key").limit(count).select("current", size_in(F.col("waits_for")), F.expr(identity.name)).collect()
+    names = {row_hash: f"the row with the key {name}" for row_hash, _, name in first}
+    if not identity.key_fields:
+        rows = table.rows().selectExpr(f"{identity.hash} AS hash", identity.description)
+        names = {row_hash: name for row_hash, name in rows.where(F.col("hash").isin([*names])).distinct().collect()}
+    return "; ".join(f"{names[row_hash]} has {int(size) / (1 << 20):.1f} MiB" for row_hash, size, _ in first)

@@ -1,0 +1,294 @@
+"""Prepare the replacement of a table with the replicated one. It is held if it would discard rows that only this site has.
+
+The source's rows and layout replace this table's. The *former state* is this table's last one before the replacement.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, replace
+from enum import Enum, auto
+
+from pyspark.sql import DataFrame
+from pyspark.sql import functions as F
+
+from pfspark.errors import RefusedError
+from pfspark.model.units import counted
+from pfspark.rules import row_checks, row_decisions
+from pfspark.rules.row_decisions import ROWS, Wait
+from pfspark.rules.row_versions import VERSIONS
+from pfspark.spark.data.conversion import struct
+from pfspark.spark.data.relation import Relation
+from pfspark.spark.graph.dag import rule
+from pfspark.sync.control.holds import HELD, Holds
+from pfspark.sync.control.requests import Command
+from pfspark.sync.records import digest
+from pfspark.sync.table.change_sets import generations
+from pfspark.sync.table.change_sets.generations import Generation
+from pfspark.sync.table.comparing.comparison import Comparison, compare, written_rows
+from pfspark.sync.table.comparing.decisions import Decisions
+from pfspark.sync.table.delta import layouts, overwriting, schema_changes
+from pfspark.sync.table.delta.fallbacks import try_read
+from pfspark.sync.table.delta.keyless import NewKeys, read_multiset
+from pfspark.sync.table.delta.layouts import Layout
+from pfspark.sync.table.delta.user_table import APPEND_ONLY, UserTable
+from pfspark.sync.table.life import Action, Change, verdicts
+from pfspark.sync.table.life.identity import find_change, overwriting_commits
+from pfspark.sync.table.life.observation import Observation
+from pfspark.sync.table.life.reseeding import follows_drop, has_lost_reseed, is_unedited_copy
+from pfspark.sync.table.notices import Notice
+from pfspark.sync.table.remedies import Commands
+from pfspark.sync.table.rows.row_identity import RowIdentity, is_usable_key
+from pfspark.sync.table.rows.sizing import lazy
+from pfspark.sync.table.state.pass_state import State
+
+
+@dataclass(frozen=True)
+class Replacement:
+    """What a replacement does to a table.
+
+    Attributes:
+        table: The table as it is now, with the `current` layout.
+        wanted: The layout that it gets.
+        omitted: Descriptions of the parts of the source's layout that it may not get.
+        comparison: How its rows differ, or None if a refill cannot read them.
+        keeps_rows: Whether it has the replicated rows and columns already, so that they are not written.
+    """
+
+    table: UserTable
+    current: Layout
+    wanted: Layout
+    omitted: list[str]
+    comparison: Comparison | None
+    keeps_rows: bool
+
+    @property
+    def partitioned_table(self) -> UserTable:
+        """The table with the partitioning that it gets."""
+        return replace(
+            self.table, detail=self.table.detail.model_copy(update={"partition_columns": [*self.wanted.partition_columns]})
+        )
+
+
+class Verdict(Enum):
+    """What becomes of a replacement."""
+
+    REPLACE = auto()
+    HOLD = auto()
+    RESEED = auto()
+    """An administrator has rejected it, so this table's rows become the folder's instead."""
+
+
+def plan_replacement(observed: Observation, decisions: Decisions) -> Replacement:
+    """Prepare to overwrite the local table with the replicated one: compare their rows, and choose the new layout.
+
+    The layout combines the source's with the settings that local users have made. If the table already has the right rows and
+    shape, they are kept, except in a refill. Nothing is changed here. Raise RefusedError if rows must be overwritten, but local
+    users have made the table append-only.
+    """
+    table, schema = observed.outdated_table, decisions.subject.schema
+    assert table is not None
+    if observed.action is Action.REFILL:
+        comparison = try_read(lambda: compare(table, decisions, by_key=False), f"Cannot read the rows of {table.name.shown}")
+    else:
+        comparison = compare(table, decisions, by_key=True)
+    current = layouts.read_layout(table)
+    if observed.action is Action.ADOPT:  # it equals the replicated table already, and keeps its own layout
+        return Replacement(table, current, current, [], comparison, keeps_rows=True)
+    source, omitted = layouts.trusted(observed.listing.layout or current, schema)
+    wanted = _interrupted_layout(observed) or layouts.merged(current, _inherited(observed, table, current), source, schema)
+    # A refill also repairs what the hashes cannot show.
+    is_equal = observed.action is Action.REPLACE and comparison is not None and comparison.is_equal
+    keeps_rows = is_equal and overwriting.has_shape(current, table.schema, wanted, schema)
+    if table.is_append_only and not (keeps_rows or _is_inherited_append_only(observed, table, current, source)):
+        raise RefusedError(
+            f"Table {table.name.shown} cannot be replaced with the replicated one, because its users have made it append-only. "
+            f"Nothing was changed. To allow that, run `{schema_changes.set_statement(table, APPEND_ONLY, 'false')}`."
+        )
+    return Replacement(table, current, wanted, omitted, comparison, keeps_rows)
+
+
+def _is_inherited_append_only(observed: Observation, table: UserTable, current: Layout, source: Layout) -> bool:
+    """Return whether the table's append-only setting came from the source, now or earlier, rather than from a local user.
+
+    Only then may the sync lift it to replace the rows.
+    """
+    part = f"property {APPEND_ONLY}"
+    return current.digests()[part] in (_inherited(observed, table, current).get(part), source.digests().get(part))
+
+
+def _interrupted_layout(observed: Observation) -> Layout | None:
+    """Return the layout that an interrupted replacement in this generation had chosen, or None if there was none.
+
+    That replacement may have removed restrictions from the table for its write, so the table's present layout cannot be used to
+    choose again.
+    """
+    abandoned = observed.progress.abandoned
+    return abandoned.pending_layout if abandoned and abandoned.generation == observed.listing.generation else None
+
+
+def _inherited(observed: Observation, table: UserTable, current: Layout) -> dict[str, str]:
+    """Return a digest of each part of the layout that the table once got from the source, by the name of the part.
+
+    A part that differs from its digest was changed by a local user. A table that users have rebuilt has inherited nothing. If the
+    former state lacks the digests, those that the reseeding site has sent are used.
+    """
+    state = observed.former_state
+    if state and _is_redefined(observed, table):
+        return {}
+    if state and (inherited := state.inherited_by(current)) is not None:
+        return inherited
+    return next((each.former_layout for each in observed.listing.complete if each.former_layout is not None), {})
+
+
+def _is_redefined(observed: Observation, table: UserTable) -> bool:
+    """Return whether the table was created again or replaced, as with CREATE OR REPLACE, since it was last synchronized."""
+    state = observed.former_state
+    assert state is not None and state.commit is not None
+    commits = table.history.after(state.commit.version)
+    is_other = find_change(table, state, commits).change in (Change.RECREATED, Change.UNFILLED, Change.OCCUPIED)
+    return is_other or any(each.replaces_table for each in overwriting_commits(table, state, commits))
+
+
+def standing_hold(observed: Observation, holds: Holds) -> Notice | None:
+    """Return the notice of a replacement that still waits for approval, or None if there is none or it needs a new review.
+
+    A review reads the whole table, so it is not repeated until either side changes or a verdict arrives.
+    """
+    # A replacement is held as an incoming (PUSH) change. `holds.request` is a verdict that is still pending.
+    held = holds.current.get(Wait.PUSH)
+    is_standing = observed.action is Action.REPLACE and held and held.basis == _basis(observed) and not holds.request
+    return _held_notice(held.subject, held.count, observed.request.commands) if held and is_standing else None
+
+
+def review_replacement(
+    observed: Observation, decisions: Decisions, replacement: Replacement, holds: Holds
+) -> tuple[Verdict, Notice]:
+    """Decide whether the table may be replaced, given that this could discard changes that only this site has.
+
+    It is replaced if there are none, or if all are approved. If all are rejected and the call may send, this table replaces those
+    of the other sites instead. Otherwise the changes are stored as held. The returned notice applies only in that case.
+    """
+    entries, subject = _held_entries(observed, decisions, replacement)
+    verdict = verdicts.on_all(decisions.evaluator, entries, holds)
+    notice = _held_notice(subject, entries.estimated_rows, observed.request.commands)
+    if entries.is_empty or verdict is Command.APPROVE:
+        return Verdict.REPLACE, notice
+    if verdict is Command.REJECT and observed.request.options.pulls:
+        return Verdict.RESEED, notice
+    holds.replace(entries, basis=_basis(observed), subject=subject)
+    return Verdict.HOLD, notice
+
+
+def _held_notice(subject: str, entries: int, commands: Commands) -> Notice:
+    """Return the message that a replacement waits for approval. `subject` describes it, and `entries` counts what is held."""
+    effects = "Approving replaces this table, and rejecting replaces those of the other sites with it"
+    return (
+        f"it is unchanged, and waits for a decision about {subject or 'its replacement'}. {effects}. {commands.decide()}",
+        entries,
+    )
+
+
+def _basis(observed: Observation) -> str:
+    """Return a digest of the table's version and the folder's contents. A review stays valid while it is unchanged."""
+    table = observed.outdated_table
+    return digest(table and (table.detail.id, table.commit.version), observed.listing.digest)
+
+
+def _held_entries(observed: Observation, decisions: Decisions, replacement: Replacement) -> tuple[Relation, str]:
+    """Return what an administrator must approve before the table is replaced, and a phrase that describes it.
+
+    Usually there is one entry per row that would be lost. There is one for the whole table if it is the leftover of a dropped
+    table, or if it loses no row but its own reseed has lost to a concurrent one. There are none for a refill, or for a table that
+    equals the replicated one and is no such leftover.
+    """
+    table, comparison = replacement.table, replacement.comparison
+    state, generation = observed.former_state, observed.listing.generation
+    source, held_id = _replacing_store(observed), generation.id if generation else ""
+
+    def whole_table(name: str) -> Relation:
+        """Return one entry for the whole table. Its ID includes the checksum, so an approval excludes later edits."""
+        entry = f"{held_id} {table.detail.id} {comparison and comparison.checksum}"
+        return verdicts.single_entry(observed, Wait.PUSH, entry, name)
+
+    if observed.action is not Action.REPLACE or _is_merged_copy(observed):
+        return Relation.empty(struct(HELD)), ""
+    if follows_drop(state, generation) and not _is_redefined(observed, table):
+        return whole_table("the former table"), f"the replacement of a dropped table with the new one of {source}"
+    if comparison and comparison.is_equal:
+        return Relation.empty(struct(HELD)), ""
+    changed = _lost_rows(observed, decisions, table, held_id)
+    if changed.is_empty and has_lost_reseed(state, generation):
+        return whole_table("the reseeded table"), f"its replacement with the later reseed of {source}"
+    rows = counted(changed.estimated_rows, "row")
+    return changed, f"its replacement with the table of {source}, which has not seen the changes of {rows} here"
+
+
+def _replacing_store(observed: Observation) -> str:
+    """Return the name of the site whose reseed or rebuild replaces this table, for messages, or else "another site"."""
+    state, generation = observed.former_state, observed.listing.generation
+    # A generation that is new to this table means a reseed, by its `founder`. Otherwise a rebuild was sent as edits.
+    if generation and not (state and state.generation == generation):
+        return generations.store_of(generation.founder)
+    return next((each.store for each in reversed(observed.listing.complete) if each.overwrite), "another site")
+
+
+def _is_merged_copy(observed: Observation) -> bool:
+    """Return whether the table is only a copy from a superseded folder, whose writers have all sent rows to this one."""
+    copied = observed.request.unedited_copy
+    return (
+        copied is not None and is_unedited_copy(observed) and copied.stores <= {each.store for each in observed.listing.complete}
+    )
+
+
+def _lost_rows(observed: Observation, decisions: Decisions, table: UserTable, held_id: str) -> Relation:
+    """Return one held entry for each row that the replacement would remove, although the source has never given it up.
+
+    The deletions of this site's users that it would undo count too. `held_id` is the ID of the generation, which starts the ID of
+    each entry.
+    """
+    evaluator, new_key = decisions.evaluator, decisions.subject.key
+    state, generation, store = observed.former_state, observed.listing.generation, observed.request.store
+    # Use the former key if the table's columns still suit it, or else the new key, or else none.
+    key = next((each for each in (state.key if state else new_key, new_key) if is_usable_key(table.schema, each)), ())
+    are_records_usable = state is not None and state.key == key and not follows_drop(state, generation)
+    records = row_decisions.current_records(observed.records.of_state(state if are_records_usable else None).node)
+    if key:
+        rows = lazy(table.hashed_rows(key), ROWS, table.estimated_rows).node
+    else:  # the keys must not change until the verdict is carried out
+        multiset = read_multiset(evaluator, table, NewKeys(generation.founder if generation else "", 0))
+        rows = multiset.keyed_hashes(records, Relation.empty(struct(VERSIONS)).node, pairs=False)
+    numbers = _seen_by_source(state, generation, store.name)
+    seen = Relation.of(({"origin": writer, "cn": number} for writer, number in numbers.items()), "origin string, cn bigint")
+    lost = row_checks.lost_by_replacement(
+        rows, records=records, seen=seen.node, written=written_rows(decisions), store=store.name
+    )
+    return evaluator.run(_as_held(lost, generation=held_id, path=store.root_path, name=RowIdentity(table.schema, key).name))
+
+
+def _seen_by_source(state: State | None, generation: Generation | None, store: str) -> Mapping[str, int]:
+    """Return the number up to which the source has had the versions of each writer that this table's `state` knows."""
+    if state is None or generation is None or state.generation == generation:
+        return state.cursors if state else {}  # within one generation, the replicated rows include all that this table has had
+    if generation.number <= generations.order_of(state.generation)[0] + 1:
+        return generation.seen
+    # This table has missed a reseed. The sites that have taken part since have settled their earlier rows, and are not listed.
+    # A writer that this table knows is no sign of that, because each generation carries the older entries over.
+    known = {*state.cursors, *(state.generation.seen if state.generation else ())}
+    settled = {generations.store_of(writer) for writer in generation.seen if writer not in known} - {store}
+    return {writer: cn for writer, cn in state.cursors.items() if generations.store_of(writer) in settled} | generation.seen
+
+
+@rule(HELD)
+def _as_held(changed: DataFrame, *, generation: str, path: str, name: str) -> DataFrame:
+    """Turn each local change that a replacement would discard into an entry for `pfspark syncs held`.
+
+    The entry's ID, in the column `deletion`, includes the row's hash, so an approval excludes later edits. `name` is the SQL
+    expression that describes the row to the user.
+    """
+    return changed.select(
+        F.concat_ws(" ", F.lit(generation), "key", "hash").alias("deletion"),
+        F.lit(str(Wait.PUSH)).alias("direction"),
+        F.lit(path).alias("path"),
+        F.expr(name).alias("name"),
+    )

@@ -1,0 +1,150 @@
+"""Choose the keys that a pass compares: those that users have changed and those that wait, or else all."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass, replace
+from typing import TypeVar
+
+from pyspark.sql import DataFrame
+
+from pfspark.rules.row_decisions import CHANGED, Situation, Wait
+from pfspark.spark.data.conversion import struct
+from pfspark.spark.data.relation import Relation
+from pfspark.spark.graph.dag import rule
+from pfspark.sync.table.comparing.user_changes import ChangedRows, changed_keys, changed_rows
+from pfspark.sync.table.delta.fallbacks import try_read
+from pfspark.sync.table.delta.user_table import UserTable
+from pfspark.sync.table.planning.plan import Plan
+from pfspark.sync.table.rows.sizing import is_bulk, materialized
+
+T = TypeVar("T")
+
+
+@dataclass(frozen=True)
+class Scope:
+    """The keys to compare.
+
+    Attributes:
+        changed: The materialized keys, each with its last commit and its hashes before and after, if the feed lists it. If all
+            rows are compared, they only supply the times of commits.
+        is_full: Whether all rows are compared.
+        has_waiting_keys: Whether it includes the keys that earlier passes could not send or write.
+        rows: For a table without a key, the rows that users have changed, unread. `changed` then still lacks their keys.
+    """
+
+    changed: Relation
+    is_full: bool
+    has_waiting_keys: bool = True
+    rows: ChangedRows | None = None
+
+
+def choose_keys(plan: Plan) -> Scope:
+    """Return which of the table's keys the pass compares with their records.
+
+    Normally these are the keys that users have changed, plus the waiting keys if they need another look. All rows are compared if
+    the change feed cannot supply the changes, if the request asks for it, or if the records may be incomplete.
+    """
+    if not plan.columns.key:
+        return _scope_without_key(plan)
+    changed = _changed_keys(plan)
+    if changed is None or plan.observed.request.is_full or plan.situation.is_recovery:
+        return Scope(changed or Relation.empty(struct(CHANGED)), is_full=True)
+    if not any(plan.observed.tally.waiting.values()):
+        return Scope(changed, is_full=False)
+    if _revisits_waiting_keys(plan):
+        return Scope(_with_waiting_keys(plan, changed), is_full=False)
+    return Scope(changed, is_full=False, has_waiting_keys=False)
+
+
+def _scope_without_key(plan: Plan) -> Scope:
+    """Return the scope for a table without a key: the rows that users have inserted and removed, still unread, or else all."""
+    observed, table, nothing = plan.observed, plan.observed.table, Relation.empty(struct(CHANGED))
+    if table is None or not _shows_changed_rows(plan):
+        return Scope(nothing, is_full=True)
+    unchanged = Scope(nothing, is_full=False, has_waiting_keys=not any(observed.tally.waiting.values()))
+    if not observed.user_commits:
+        return unchanged
+    if not (all(each.only_adds_rows for each in observed.user_commits) or _is_worth_a_recount(plan, table)):
+        return Scope(nothing, is_full=True)
+    if (rows := unless_unreadable(table, lambda: changed_rows(observed, table))) is None:
+        return Scope(nothing, is_full=True)
+    return replace(unchanged, rows=rows)
+
+
+def _shows_changed_rows(plan: Plan) -> bool:
+    """Return whether the new commits of a table without a key have all the rows that the pass must compare."""
+    observed = plan.observed
+    if plan.situation is not Situation.ROUTINE or not observed.shows_all_edits or observed.request.is_full:
+        return False
+    if observed.state and observed.state.unsent_rebuild:  # an appended row may be one that the rebuild has removed
+        return False
+    # An interrupted pass may have sent some of the appended rows already.
+    if any(each.writer == plan.writer.label for each in plan.incoming):
+        return False
+    return not (any(observed.tally.waiting.values()) and _revisits_waiting_keys(plan))
+
+
+def _is_worth_a_recount(plan: Plan, table: UserTable) -> bool:
+    """Return whether only the rows that equal a removed one are counted again, after deletions from a table without a key.
+
+    For a small or an overwritten table, that costs more than to compare all rows. A waiting key may belong to any equal row.
+    """
+    observed = plan.observed
+    if any(observed.tally.waiting.values()) or not is_bulk(observed.tally.rows):
+        return False
+    return not (_is_feed_of_no_use(plan) or any(map(table.is_overwritten_by, observed.user_commits)))
+
+
+def unless_unreadable(table: UserTable, read: Callable[[], T]) -> T | None:
+    """Return the result of a function that reads the table's changes, or log why that has failed and return None."""
+    return try_read(read, f"Comparing all rows of {table.name.shown}, because its change feed cannot be read")
+
+
+def _changed_keys(plan: Plan) -> Relation | None:
+    """Return the keys that users have changed, or None if only a comparison of all rows can tell, or is faster."""
+    observed, table, commits = plan.observed, plan.observed.table, plan.observed.user_commits
+    if not (table and observed.shows_all_edits):
+        return None
+    if not commits:
+        return Relation.empty(struct(CHANGED))
+    return None if _is_feed_of_no_use(plan) else unless_unreadable(table, lambda: changed_keys(observed, table, plan.columns.key))
+
+
+def _is_feed_of_no_use(plan: Plan) -> bool:
+    """Return whether all rows should be compared instead of reading the change feed of the users' new commits.
+
+    That is so if a commit may have changed rows without the feed showing it. It is also so if a single large commit has rewritten
+    most rows: its feed is no cheaper than the table, and is not needed to tell when each row changed.
+    """
+    [last, *earlier], rows = plan.observed.user_commits, plan.observed.tally.rows
+    rewrites_most = not (earlier or last.only_adds_rows) and is_bulk(changed := last.changed_rows or 0) and 2 * changed > rows
+    return rewrites_most or any(each.bypasses_feed for each in (last, *earlier))
+
+
+def _revisits_waiting_keys(plan: Plan) -> bool:
+    """Return whether the pass must compare the waiting keys again, although users have not changed them.
+
+    It must if the last pass reported problems, if the options have changed and may release them, or if an earlier release left no
+    row count. Otherwise they are skipped, because there can be many: without `--delete`, every deleted key waits for good.
+    """
+    state = plan.observed.state
+    assert state is not None
+    return bool(state.notices) or state.options != plan.options_digest or state.tally.table_rows is None
+
+
+def _with_waiting_keys(plan: Plan, changed: Relation) -> Relation:
+    """Return the `changed` keys together with all keys whose records say that they wait, materialized."""
+    observed = plan.observed
+    # `waits_for` is null or starts with "pull" or "push", so this selects all waiting keys. The statistics of this column let
+    # Delta skip the files in which no key waits.
+    waiting = observed.records.stored_in(observed.state).where(lambda column: column("waits_for") >= str(Wait.PULL))
+    keys = waiting.select(struct("key string")).fetched()
+    count = changed.estimated_rows + sum(observed.tally.waiting.values())
+    return materialized(observed.lookup.evaluator, _with_keys(changed.node, keys=keys.node), count)
+
+
+@rule(CHANGED, drives=("changed", "keys"))
+def _with_keys(changed: DataFrame, *, keys: DataFrame) -> DataFrame:
+    """Add keys to the `changed` ones, with nulls in the columns that come from the change feed."""
+    return changed.join(keys.distinct(), "key", "full")

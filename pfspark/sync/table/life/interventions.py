@@ -1,0 +1,168 @@
+"""Carry out the actions of `life` that exchange no rows: holding, announcing a drop, retiring, waiting and refusing.
+
+Each action takes the `Ruling`, which has what the pass has observed and decided about the table, and the `Supervisor`, which has
+the pass's log, the list of held changes and the renewal of the sync's lease.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Mapping
+
+from pfspark.sync.control.requests import Command
+from pfspark.sync.table.change_sets import generations
+from pfspark.sync.table.life import Action, Change, drops, refusals, rivals, verdicts
+from pfspark.sync.table.life.ruling import Ruling
+from pfspark.sync.table.remedies import as_problem
+from pfspark.sync.table.supervisor import Supervisor
+
+logger = logging.getLogger(__name__)
+
+
+def _hold_drop(ruling: Ruling, supervisor: Supervisor) -> None:
+    """Keep the drop of this table from the other sites until an administrator decides, and tell the user so."""
+    _hold(ruling, supervisor, "the drop of the table")
+    effects = "Approving ends its replication at all sites, and rejecting fills it again"
+    decide = ruling.observed.request.commands.decide()
+    supervisor.log.report([(f"it was dropped. That is held, so the other sites keep their copies. {effects}. {decide}", 1)])
+
+
+def _hold_rebuild(ruling: Ruling, supervisor: Supervisor) -> None:
+    """Keep a rebuild that has lost too many rows from the other sites until an administrator decides, and tell the user so."""
+    _hold(ruling, supervisor, ruling.loss)
+    effects = "Approving sends it, and rejecting replaces this table's rows with the replicated ones"
+    decide = ruling.observed.request.commands.decide()
+    supervisor.log.report([(f"nothing was sent of {ruling.loss}. That is held. {effects}. {decide}", 1)])
+
+
+def _hold(ruling: Ruling, supervisor: Supervisor, subject: str) -> None:
+    """List the drop or the rebuild of the table as the sync's one held change. `subject` describes it to the administrator.
+
+    Nothing is stored in a dry run, or if the same hold is listed already and no verdict is pending.
+    """
+    observed, holds = ruling.observed, supervisor.holds
+    # A hold's `basis` is a digest of the data for which it was made. `holds.request` is a verdict that is still pending.
+    recorded = [(each.basis, each.subject) for each in holds.current.values()]
+    if not observed.request.options.dry_run and (holds.request or recorded != [(ruling.basis, subject)]):
+        supervisor.renew()
+        holds.replace(verdicts.entry_of_table(observed), basis=ruling.basis, subject=subject)
+
+
+def _announce_drop(ruling: Ruling, supervisor: Supervisor) -> None:
+    """Tell the other sites about an approved drop, and end the table's replication here. A dry run reports it as held."""
+    if ruling.observed.request.options.dry_run:
+        return _hold_drop(ruling, supervisor)
+    supervisor.renew()
+    drop = drops.announce_drop(ruling.observed)
+    # The pass has sent something, and leaves no table at this site.
+    supervisor.log.has_edits = supervisor.log.is_gone = True
+    return drops.retire(ruling.observed, drop)
+
+
+def _retire(ruling: Ruling, supervisor: Supervisor) -> None:
+    """Stop replicating a table whose drop was approved at some site, and leave any local copy as it is.
+
+    The sync of a single table, and any call that asks for a repair, reports that each time. `replicate` warns once and lists the
+    table as dropped, or notes that it is gone if there is no local copy.
+    """
+    observed, log = ruling.observed, supervisor.log
+    request, state, drop = observed.request, observed.state, observed.listing.generation
+    assert drop is not None
+    if ruling.facts.is_successor and request.follows_rebuilds and not request.options.is_repair:
+        return  # a call that sends will start its replication
+    if state and not (state.is_retired or ruling.facts.is_successor or request.options.dry_run):
+        supervisor.renew()
+        drops.retire(observed, drop)
+    notice = (
+        f"site {generations.store_of(drop.founder)} has dropped the table, so it is no longer replicated. It is unchanged, and "
+        f"can be dropped here. To replicate it again, {request.commands.reseed()}"
+    )
+    # Only `replicate` follows rebuilds. A repair is --reset, --reseed or --refill.
+    if not request.follows_rebuilds or request.options.is_repair:
+        log.report([(notice, 1)])
+    elif observed.table is None:
+        log.is_gone = True
+    else:
+        if not (log.facts and log.facts.is_dropped):
+            logger.warning("%s", as_problem(request.name.shown, notice))
+        # Without arguments, this clears the list of held changes.
+        supervisor.holds.replace()
+        known = log.facts or request.first_facts(observed.listing.folder)
+        log.facts = known.model_copy(update={"is_dropped": True, "round": None, "behind_since": None})
+
+
+def _wait(ruling: Ruling, supervisor: Supervisor) -> None:
+    """Tell the user that nothing happens until one of several sites that have rebuilt the table replaces the others' tables."""
+    notice = (
+        "it waits, because several sites have rebuilt it before they heard of each other, and it has no key by which to merge "
+        "their rows. Nothing was changed. The site with the latest rebuild replaces the others with its next call. To choose "
+        f"this table instead, because that site is gone, {ruling.observed.request.commands.reseed()}"
+    )
+    supervisor.log.report([(notice, 1)])
+
+
+def _yield(ruling: Ruling, supervisor: Supervisor) -> None:
+    """Withdraw this site's rejected rebuild, so that another site's replaces the table. The verdict stays pending."""
+    observed = ruling.observed
+    if not observed.request.options.dry_run:
+        supervisor.renew()
+        supervisor.log.has_edits |= rivals.withdraw_overwrite(observed)
+    notice = (
+        "its rebuild was rejected, so it waits for the rows of the site that has rebuilt it too. Keep replicating there. To "
+        f"choose this table after all, because that site is gone, {observed.request.commands.reseed()}"
+    )
+    supervisor.log.report([(notice, 1)])
+
+
+def _refuse(ruling: Ruling, supervisor: Supervisor) -> None:
+    """Raise the error for a table that cannot be synchronized until the user chooses a repair.
+
+    If a comparison has shown that it differs from the replicated table, that is remembered, so that later passes need not scan it
+    while both stay the same. What was held is withdrawn, because no verdict on it would be carried out.
+    """
+    observed, (change, cause, _), log = ruling.observed, ruling.finding, supervisor.log
+    if ruling.facts.verdict is Command.REJECT and ruling.facts.has_edits_unseen_by_reseed:
+        # The verdict stays pending, so that each call repeats this.
+        raise refusals.refuse_rejection(observed.request, table=observed.table, state=observed.state, change=change)
+    if log.facts and ruling.facts.equals_replicated is False:
+        # `basis` is a digest of the versions of both sides.
+        log.facts = log.facts.model_copy(update={"unequal_basis": ruling.basis})
+    if supervisor.holds.current:
+        supervisor.renew()
+        supervisor.holds.replace()
+    is_sent_by_usual_call = change is Change.REBUILT or (change is Change.RECREATED and not ruling.facts.has_other_writers)
+    if is_sent_by_usual_call and observed.request.follows_rebuilds:
+        raise refusals.refuse_unsent_rebuild(observed.request, cause)
+    raise refusals.refuse_table(observed.request, change, cause, table=observed.table, state=observed.state)
+
+
+def _remember_rebuild(ruling: Ruling, supervisor: Supervisor) -> None:
+    """Store a rebuild that the pass leaves unsent, because the table's log may lose its commit before another pass sends it."""
+    observed, rebuild = ruling.observed, ruling.finding.rebuild
+    state, request = observed.state, observed.request
+    if not (state and rebuild and request.follows_rebuilds) or state.is_retired or request.options.dry_run:
+        return
+    # Only a stored state may be stored again. The ruling can have derived another.
+    if state in observed.records.states and (state.unsent_rebuild is None or state.unsent_rebuild.version != rebuild.version):
+        supervisor.renew()
+        observed.records.append(state.with_unsent(rebuild))
+
+
+def intervene(ruling: Ruling, supervisor: Supervisor) -> bool:
+    """Carry out the action of a ruling if it exchanges no rows, and return whether it was such an action."""
+    if ruling.action not in _INTERVENTIONS:
+        return False
+    _remember_rebuild(ruling, supervisor)
+    _INTERVENTIONS[ruling.action](ruling, supervisor)
+    return True
+
+
+_INTERVENTIONS: Mapping[Action, Callable[[Ruling, Supervisor], None]] = {
+    Action.HOLD_DROP: _hold_drop,
+    Action.HOLD_REBUILD: _hold_rebuild,
+    Action.ANNOUNCE_DROP: _announce_drop,
+    Action.RETIRE: _retire,
+    Action.WAIT: _wait,
+    Action.YIELD: _yield,
+    Action.REFUSE: _refuse,
+}

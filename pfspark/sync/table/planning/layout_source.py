@@ -1,0 +1,101 @@
+"""Find out whether a table has a layout to announce, or one to follow.
+
+The source *announces* its layout in a change set, and again after each change. A copy *follows* the `Layout.followed` parts.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+
+from pyspark.sql.types import StructType
+
+from pfspark.sync.table.change_sets.generations import store_of
+from pfspark.sync.table.change_sets.listing import latest_announcement
+from pfspark.sync.table.change_sets.manifests import Manifest
+from pfspark.sync.table.delta import layouts
+from pfspark.sync.table.delta.layouts import Layout, is_followed
+from pfspark.sync.table.delta.user_table import CREATED_BY
+from pfspark.sync.table.life import Action
+from pfspark.sync.table.life.observation import Observation
+from pfspark.sync.table.planning.situation import Writer
+
+
+@dataclass(frozen=True)
+class Alteration:
+    """How a copy follows its source. The layouts have only the `Layout.followed` parts.
+
+    Attributes:
+        source: The layout that the source has announced.
+        inherited: The `Layout.digests` of what the table has got from the source so far.
+        current: The table's layout.
+        wanted: The layout that it gets.
+    """
+
+    source: Layout
+    inherited: Mapping[str, str]
+    current: Layout
+    wanted: Layout
+
+    @property
+    def changes(self) -> dict[str, str]:
+        """The digest that each part gets if it changes. It is empty if the part is removed."""
+        present, new = self.current.digests(), self.wanted.digests()
+        return {part: new.get(part, "") for part in present | new if present.get(part) != new.get(part)}
+
+
+def plan_alteration(current: Layout, source: Layout, inherited: Mapping[str, str], schema: StructType) -> Alteration:
+    """Merge the layout of a `source` into the `current` one of a table, which has or gets the columns of a portable `schema`."""
+    current, source = current.followed(), source.followed()
+    return Alteration(source, inherited, current, layouts.merged(current, inherited, layouts.trusted(source, schema)[0], schema))
+
+
+def last_own_announcement(observed: Observation, writer: Writer) -> Manifest | None:
+    """Return the announcement that this table keeps up to date, or None if it is not the source.
+
+    The source stays so under the new writer that a reset or a refill gives it. So does the copy that has taken its place after a
+    loss.
+    """
+    complete, state, table = observed.listing.complete, observed.state, observed.table
+    latest = latest_announcement(complete)
+    if latest and latest.store == observed.request.store.name:
+        is_same_table = any(each.writer == latest.writer and each.source == observed.source for each in complete)
+        if is_same_table or (state and table and CREATED_BY in table.detail.properties):
+            return latest
+    return latest_announcement(writer.change_sets)
+
+
+def may_have_unsent_layout(observed: Observation) -> bool:
+    """Return whether the table's layout may have changed since a pass has compared it with the announced one."""
+    is_compared = observed.state is not None and observed.state.has_unsent_layout is False and observed.has_all_commits
+    return not is_compared or any(each.may_change_layout for each in observed.new_commits)
+
+
+def layout_to_follow(observed: Observation, writer: Writer) -> Layout | None:
+    """Return the source's layout if this table may be a copy that has yet to follow it. This runs no statement."""
+    listing, state = observed.listing, observed.state
+    # A layout behind a gap waits with its rows.
+    latest = latest_announcement(each.manifest for each in listing.sets if each.is_linked)
+    if not (observed.table and latest and latest.layout and observed.action is Action.SYNCHRONIZE):
+        return None
+    if latest.writer == writer.label or (state and state.is_copy is False):
+        return None
+    # While a compaction has arrived only in part, the folder can show an earlier layout than the table has followed.
+    if not listing.has_all_versions({each: cn for each, cn in observed.cursors.items() if store_of(each) == latest.store}):
+        return None
+    if state is None or state.inherited is None:
+        return latest.layout if any(each.layout not in (None, latest.layout) for each in listing.complete) else None
+    inherited = {part: value for part, value in state.inherited.items() if is_followed(part)}
+    return latest.layout if state.altering or inherited != latest.layout.followed().digests() else None
+
+
+def inherited_digests(observed: Observation, current: Layout) -> dict[str, str]:
+    """Return the `Layout.digests` of what a copy with the `current` layout has got from its source.
+
+    Without records, as after a kill that followed its creation, it may have got any of the announced layouts. It has then
+    inherited what all of these have, and what it shares with one of them.
+    """
+    if observed.state and (inherited := observed.state.inherited_by(current)) is not None:
+        return inherited
+    announced = [{*each.layout.digests().items()} for each in observed.listing.complete if each.layout]
+    return dict(sorted(set.intersection(*announced)) + sorted(set.union(*announced) & current.digests().items()))

@@ -1,0 +1,115 @@
+"""Find the reasons for which a pass must wait for a table, for rows or for a backfill.
+
+A *backfill* fetches the changes that a site has missed. The option `wait` is on unless the user passes --no-wait.
+"""
+
+from __future__ import annotations
+
+from pfspark.errors import RefusedError, UsageError
+from pfspark.query.state.readiness import waits
+from pfspark.rules.row_decisions import Situation
+from pfspark.sync.table.change_sets import generations
+from pfspark.sync.table.delta.user_table import open_table
+from pfspark.sync.table.life import Action
+from pfspark.sync.table.life.observation import Observation
+from pfspark.sync.table.notices import Notice
+from pfspark.sync.table.remedies import Commands, keep_replicating
+
+
+def find_obstacle(observed: Observation, situation: Situation) -> Notice | None:
+    """Return a notice that says why the pass cannot start yet, or None if it can.
+
+    It waits if replicated rows that it needs have not arrived, or if the options forbid a replacement that is due. A table that
+    has or has had rows also waits for this site to catch up with the others, unless the pass is a routine one.
+
+    Raises:
+        UsageError: If the table does not exist and the pass cannot create it. A watching sync gets a RefusedError, and waits.
+    """
+    request, options, commands = observed.request, observed.request.options, observed.request.commands
+    # The table has no checkpoint to continue from, so it needs all rows of the last reseed (`is_seeded`).
+    is_joining = observed.state is None and situation is not Situation.RESEED
+    if is_joining and (generation := observed.listing.generation) and not observed.listing.is_seeded:
+        cause = f"site {generations.store_of(generation.founder)} has replaced the table, and its rows have not all arrived"
+        return f"{cause}. Nothing was changed. {keep_replicating(commands)}", 1
+    if observed.action is Action.REPLACE and not (options.pushes and options.delete):
+        cause = "another site has replaced the table, but this call does not receive deletions. Nothing was changed"
+        return (
+            f"{cause}. To replace the rows and columns of this table too, {commands.receiving(delete=True).repeat()}",
+            1,
+        )
+    if observed.action is Action.REFILL and (notice := _incomplete_folder(observed)):
+        return notice
+    if situation in (Situation.RESEED, Situation.REPLACEMENT):
+        return None
+    if observed.table is None:
+        if observed.records.states:
+            open_table(request.store.tables.spark, request.name)  # this fails if a view has taken the table's name
+        if observed.progress.abandoned is None:  # otherwise the files are those of an interrupted creation
+            request.name.require_no_files(request.store.tables.spark)
+        if not options.pushes:
+            error = RefusedError if options.watch else UsageError
+            remedy = f"To create it with the replicated rows, {commands.receiving().repeat()}"
+            raise error(f"Table {request.name.shown} does not exist. Check its name. {remedy}.")
+        if not observed.listing.sets:
+            return f"it does not exist, and no rows have arrived to create it from. {keep_replicating(commands)}", 1
+    elif options.wait and situation is not Situation.ROUTINE and (observed.tally.keys or observed.table.count_rows()):
+        return _lag(observed)
+    return None
+
+
+def _incomplete_folder(observed: Observation) -> Notice | None:
+    """Return a notice if a refill must wait, because it could give the table fewer rows than the other sites have.
+
+    With --no-wait, any replicated rows are enough.
+    """
+    listing, commands = observed.listing, observed.request.commands
+    if not listing.complete:
+        return f"it was not refilled, because no replicated rows have arrived. {keep_replicating(commands)}", 1
+    if observed.request.options.wait and (not listing.has_all_versions(_latest_numbers(observed)) or _lag(observed)):
+        cause = "it was not refilled, because some of the replicated rows have not arrived"
+        return f"{cause}. {keep_replicating(commands)}. To take only the rows that are here, {commands.retry('--no-wait')}", 1
+    return None
+
+
+def _latest_numbers(observed: Observation) -> dict[str, int]:
+    """Return the highest version number that each writer is known to have sent, which a complete refill must reach.
+
+    It comes from the folder's listing, or from the checkpoint of the last pass if no reseed has happened since.
+    """
+    state, listing = observed.former_state, observed.listing
+    recorded = state.cursors.items() if state and state.generation == listing.generation else ()
+    listed = ((each.manifest.writer, each.manifest.number) for each in listing.sets)
+    # After sorting, the highest number of each writer comes last, and so is the one that the dict keeps.
+    return dict(sorted([*recorded, *listed]))
+
+
+def find_rollback(observed: Observation, versions: int) -> Notice | None:
+    """Return a notice if the pass has `versions` (a number of changes) to send, but must wait because the lake was rolled back.
+
+    A lake that was restored from a backup lacks changes that its peers already know, and must recover these before it sends new
+    ones. Return None if there is nothing to send, no rollback, or the user has passed --no-wait.
+    """
+    store, options = observed.request.store, observed.request.options
+    if versions and options.wait and store.is_rolled_back():
+        predicate = "waits, because the lake was rolled back, and has not recovered yet"
+        return _waiting_notice(predicate, observed.request.commands), versions
+    return None
+
+
+def _lag(observed: Observation) -> Notice | None:
+    """Return a notice if this site has not yet caught up with the other sites' changes to the table, or None if it has.
+
+    A pass that started earlier would take the rows that others have deleted for new ones, and bring them back.
+    """
+    store, folder = observed.request.store, observed.listing.folder.id
+    if wait := waits(observed.lookup, store.org, store.name, [folder], store.runner.settled_stores).get(folder):
+        return _waiting_notice(wait.predicate, observed.request.commands), 1
+    return None
+
+
+def _waiting_notice(predicate: str, commands: Commands) -> str:
+    """Return the message that says why a first pass waits, with the commands to try again or to skip the wait."""
+    return (
+        f"the first pass {predicate}. Nothing was changed. {keep_replicating(commands)}. To start at once, which can "
+        f"bring deleted rows back, {commands.retry('--no-wait')}"
+    )
