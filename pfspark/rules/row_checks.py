@@ -46,7 +46,9 @@ def net_changes(feed: DataFrame) -> DataFrame:
 
 
 @rule(RECORD, adds="recorded_row boolean, waited_for string", drives=("records", "after"))
-def altered_records(records: DataFrame, *, updated: DataFrame, base: DataFrame, before: DataFrame, after: DataFrame) -> DataFrame:
+def altered_records(
+    records: DataFrame, *, updated: DataFrame, as_read: DataFrame, before: DataFrame, after: DataFrame
+) -> DataFrame:
     """Return a new record for each key that a write of the sync has left with another row than intended.
 
     The record has the hash of the row that the table really has, so that this row is never sent as an edit. It has seen no
@@ -55,20 +57,20 @@ def altered_records(records: DataFrame, *, updated: DataFrame, base: DataFrame, 
     Args:
         records: The current records, as the pass intended them.
         updated: The keys whose records that pass has changed.
-        base: The table's `ROWS` as the pass read them.
-        before: Its rows just before the write. They differ from the `base` where users have committed in between.
+        as_read: The table's `ROWS` as the pass read them.
+        before: Its rows just before the write. They differ from `as_read` where users have committed in between.
         after: Its rows just after the write.
     """
     rows = (
         records.join(updated.select("key", F.lit(True).alias("is_updated")), "key", "left")
         .join(_only_hash(after, "after"), "key", "full")
         .join(_only_hash(before, "before"), "key", "left")
-        .join(_only_hash(base, "base"), "key", "left")
+        .join(_only_hash(as_read, "as_read"), "key", "left")
     )
-    was_written = F.col("is_updated").isNotNull() & ~F.col("base").eqNullSafe(F.col("hash"))
+    was_written = F.col("is_updated").isNotNull() & ~F.col("as_read").eqNullSafe(F.col("hash"))
     was_settled = F.col("before").eqNullSafe(F.col("hash"))
     is_valid = (F.col("key") != NULL_KEY) & (F.coalesce("after_copies", F.lit(0)) <= 1)  # any other key is reported anyway
-    altered = rows.where(is_valid & ~is_waiting(Wait.PULL) & (was_written | was_settled) & F.expr("not after <=> hash"))
+    altered = rows.where(is_valid & ~is_waiting(Wait.SEND) & (was_written | was_settled) & F.expr("not after <=> hash"))
     new = {"hash": F.col("after"), "seen": predecessors.empty(), "waits_for": F.lit(ALTERED), "waited_for": F.col("waits_for")}
     return altered.withColumns(new).select(*RECORD_COLUMNS, "recorded_row", "waited_for")
 
@@ -195,7 +197,7 @@ def pending_changes(decisions: DataFrame, *, has_key: bool, sends: Allowed) -> D
     is_edit = is_allowed & F.coalesce(F.col("edit").isin(Edit.SENT, Edit.WITHHELD), F.lit(False))
     writes = RowAction.WRITE, RowAction.REMOVE, RowAction.SPARE, RowAction.APPEND_ONLY, RowAction.CONTENDED
     row_hash = F.col("current") if has_key else F.coalesce("current", "target", row_instances.hash_in_key())
-    is_new = is_edit & ~F.coalesce(F.col("waited_for").startswith(Wait.PULL), F.lit(False))
+    is_new = is_edit & ~F.coalesce(F.col("waited_for").startswith(Wait.SEND), F.lit(False))
     pending = decisions.where(is_edit | F.col("action").isin(*writes))
     return pending.select("key", row_hash.alias("hash"), is_new.alias("is_new_edit"))
 

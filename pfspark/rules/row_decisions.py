@@ -45,21 +45,21 @@ _DECISIONS = (
 
 
 class Wait(StrEnum):
-    """Why later passes must look at a key again."""
+    """Why later passes must look at a key again. The stored values name the direction from the lake's side."""
 
-    PULL = "pull"
+    SEND = "pull"
     """The table has an edit that was not sent to the folder."""
-    PUSH = "push"
+    WRITE = "push"
     """The folder has a winner that was not written to the table."""
 
 
-YIELDING = f"{Wait.PULL}, yielding"
+YIELDING = f"{Wait.SEND}, yielding"
 """The `waits_for` of a row that must lose to the folder's version even if only a later pass sends it. See `Situation`."""
-ALTERED = f"{Wait.PUSH}, altered"
+ALTERED = f"{Wait.WRITE}, altered"
 """The `waits_for` of a row that the sync's own write has changed in a way that it did not intend. See `row_checks`."""
-UNFIT = f"{Wait.PUSH}, unfit"
+UNFIT = f"{Wait.WRITE}, unfit"
 """The `waits_for` of a winner that the table's partitioning cannot hold. Only a full pass looks up its values again."""
-DISCARDED = f"{Wait.PUSH}, discarded"
+DISCARDED = f"{Wait.WRITE}, discarded"
 """The `waits_for` of a row that a rejected overwrite has written. It gives way to the winner, or is removed if there is none."""
 
 
@@ -110,8 +110,8 @@ class Situation(Enum):
     """
     RESEND = auto()
     """A recovery in which the folder has lost versions of this table, for example to an age limit. They are sent again."""
-    RESEED = auto()
-    """The table becomes the content of the folder. All its rows are sent, as a new generation."""
+    FULL_COPY = auto()
+    """The table becomes the content of the folder in a reseed. All its rows are sent, as a new generation."""
     REPLACEMENT = auto()
     """The table's rows and columns are replaced with the folder's, because of another site's reseed or of a refill."""
 
@@ -282,7 +282,7 @@ def _contradicts_feed() -> Column:
 
     Neither a key that occurs twice nor one with an unsent edit has a row that its record describes, so these are not checked.
     """
-    is_checked = F.col("commit_cn").isNotNull() & ~F.col("is_invalid") & ~is_waiting(Wait.PULL)
+    is_checked = F.col("commit_cn").isNotNull() & ~F.col("is_invalid") & ~is_waiting(Wait.SEND)
     return is_checked & F.expr("not (hash_before <=> hash and hash_after <=> current)")
 
 
@@ -419,14 +419,15 @@ def _with_records(rows: DataFrame, mode: Mode) -> DataFrame:
     shows_winner = is_applied | (~F.col("is_invalid") & F.col("winner").isNotNull() & F.col("target").eqNullSafe(current))
     is_unsent = edit.isNotNull() & ~_is_sent()
     own_number = F.array_compact(F.array(F.when(_is_sent(), row_versions.number_of(F.col("own")))))
-    pull = F.when(F.col("yields"), YIELDING).otherwise(Wait.PULL)
-    pull = F.when(edit == Edit.OVERSIZED, F.concat_ws(" ", pull, edit, current.cast("string"), F.col("size"))).otherwise(pull)
-    push = F.when(action == RowAction.ALTERED, ALTERED).when(action == RowAction.UNFIT, UNFIT)
-    push = push.when(F.col("is_discarded"), DISCARDED).when(F.col("winner").isNotNull(), Wait.PUSH)
+    unsent = F.when(F.col("yields"), YIELDING).otherwise(Wait.SEND)
+    oversized = F.concat_ws(" ", unsent, edit, current.cast("string"), F.col("size"))
+    unsent = F.when(edit == Edit.OVERSIZED, oversized).otherwise(unsent)
+    unwritten = F.when(action == RowAction.ALTERED, ALTERED).when(action == RowAction.UNFIT, UNFIT)
+    unwritten = unwritten.when(F.col("is_discarded"), DISCARDED).when(F.col("winner").isNotNull(), Wait.WRITE)
     new = {
         "hash": F.when(shows_winner, F.col("target")).when(is_unsent, F.col("hash")).otherwise(current),
         "seen": F.when(~shows_winner, predecessors.merged(F.concat(or_empty(F.col("had_seen")), own_number))),
-        "waits_for": F.when(shows_winner, F.lit(None)).when(is_unsent, pull).otherwise(push),
+        "waits_for": F.when(shows_winner, F.lit(None)).when(is_unsent, unsent).otherwise(unwritten),
     }
     is_same = new["hash"].eqNullSafe(F.col("hash")) & new["waits_for"].eqNullSafe(F.col("waits_for"))
     is_contested = F.lit(mode.writes is not Allowed.NOTHING and mode.has_mixed_columns) & F.col("losers").isNotNull()

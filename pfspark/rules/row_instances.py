@@ -80,13 +80,13 @@ def repeated_hashes(rows: DataFrame) -> DataFrame:
 
 def _is_in_table() -> Column:
     """Return whether the table had a record's instance at the last pass. An edit that waits to be sent inverts the record."""
-    return F.col("hash").isNotNull() != is_waiting(Wait.PULL)
+    return F.col("hash").isNotNull() != is_waiting(Wait.SEND)
 
 
 @rule(like="records", inline=True)
 def without_unsent_deletions(records: DataFrame) -> DataFrame:
     """Leave out the records of instances whose deletion is not sent, so that `with_keys` takes an equal row for a new one."""
-    return records.where(F.col("hash").isNull() | ~is_waiting(Wait.PULL))
+    return records.where(F.col("hash").isNull() | ~is_waiting(Wait.SEND))
 
 
 @rule(ROWS, inline=True)
@@ -108,7 +108,7 @@ def with_keys(rows: DataFrame, *, records: DataFrame, versions: DataFrame, prefi
     )
     known = records.join(arrived, "key", "full").crossJoin(F.broadcast(prefix))
     if not pairs:
-        known = known.where(F.col("hash").isNotNull() | is_waiting(Wait.PULL))
+        known = known.where(F.col("hash").isNotNull() | is_waiting(Wait.SEND))
     has_deletion = F.expr("is_deleted is true or (winner is not null and winner.hash is null)")
     ranked = known.select(
         "key",
@@ -163,6 +163,6 @@ def recorded_rows(records: DataFrame) -> DataFrame:
 
 
 @rule(POSITIONS, inline=True)
-def without_concurrent_edits(after: DataFrame, *, before: DataFrame, base: DataFrame) -> DataFrame:
-    """Return the rows that a table would have `after` a write if no user had changed it from `base` to `before`."""
-    return with_positions(after.unionAll(base).exceptAll(before))
+def without_concurrent_edits(after: DataFrame, *, before: DataFrame, as_read: DataFrame) -> DataFrame:
+    """Return the rows that a table would have `after` a write if no user had changed it from `as_read` to `before`."""
+    return with_positions(after.unionAll(as_read).exceptAll(before))

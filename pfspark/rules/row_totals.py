@@ -75,10 +75,10 @@ class Totals:
     new_conflicts: int = 0
     waited_rows: int = _count_if("waited_for is not null and recorded_row")
     waiting_rows: int = _count_if("waits_for is not null and hash is not null")
-    waited_for_pull: int = _count_if(f"startswith(waited_for, '{Wait.PULL}')")
-    waited_for_push: int = _count_if(f"startswith(waited_for, '{Wait.PUSH}')")
-    wait_for_pull: int = _count_if(f"startswith(waits_for, '{Wait.PULL}')")
-    wait_for_push: int = _count_if(f"startswith(waits_for, '{Wait.PUSH}')")
+    waited_to_send: int = _count_if(f"startswith(waited_for, '{Wait.SEND}')")
+    waited_to_write: int = _count_if(f"startswith(waited_for, '{Wait.WRITE}')")
+    wait_to_send: int = _count_if(f"startswith(waits_for, '{Wait.SEND}')")
+    wait_to_write: int = _count_if(f"startswith(waits_for, '{Wait.WRITE}')")
 
     @property
     def sent(self) -> int:

@@ -31,7 +31,7 @@ CASES = {
     "a deleted rival": ([version("A", 1, 2, 10), version("B", 1, 1, 20), version("C", 1, 3, None, A=1)], ["B1", "C1"]),
     "a resolved conflict": ([version("A", 1, 2, 10), version("B", 1, 1, 20), version("C", 1, 0, 30, A=1, B=1)], ["C1"]),
 }  # fmt: skip
-PUSH = Mode(Situation.ROUTINE, Allowed.NOTHING, Allowed.ROWS_AND_DELETIONS, is_full=False, has_mixed_columns=False)
+RECEIVING = Mode(Situation.ROUTINE, Allowed.NOTHING, Allowed.ROWS_AND_DELETIONS, is_full=False, has_mixed_columns=False)
 
 
 def test_winner_and_losers_depend_on_neither_order_nor_repetition(spark):
@@ -52,7 +52,7 @@ def test_winner_and_losers_depend_on_neither_order_nor_repetition(spark):
     )
     for versions in passes:
         decided = row_decisions.decide(
-            Relation.empty(struct(ROWS)).node, **nothing, settings=Relation.of([{"writer": "Z"}], SETTINGS).node, mode=PUSH,
+            Relation.empty(struct(ROWS)).node, **nothing, settings=Relation.of([{"writer": "Z"}], SETTINGS).node, mode=RECEIVING,
             incoming=row_versions.by_key(Relation.of(versions, row_versions.VERSIONS).node, are_keys_unique=False),
             records=Relation.of(records.values(), f"{row_decisions.RECORD}, recorded_row boolean").node,
         )  # fmt: skip
@@ -92,8 +92,8 @@ def decisions(spark, mode, rows, versions, records, **settings):
 def test_rows_that_a_first_push_has_left_unsent_still_yield_to_the_folder(spark):
     rows = {"deleted": 1, "changed": 1}
     versions = [{"key": "deleted", **version("A", 2, 1, None)}, {"key": "changed", **version("A", 2, 1, 20)}]
-    first = decisions(spark, replace(PUSH, is_full=True, situation=Situation.FIRST), rows, versions, [])
-    later = decisions(spark, replace(PUSH, is_full=True, sends=Allowed.ROWS), rows, [], first.values())
+    first = decisions(spark, replace(RECEIVING, is_full=True, situation=Situation.FIRST), rows, versions, [])
+    later = decisions(spark, replace(RECEIVING, is_full=True, sends=Allowed.ROWS), rows, [], first.values())
     assert {key: (row["edit"], row["action"]) for key, row in later.items()} == {
         "deleted": ("sent", "remove"), "changed": ("sent", "write"),
     }  # fmt: skip
@@ -105,7 +105,7 @@ def test_recovering_pass_sends_a_return_to_an_old_value_and_repeats_a_lost_delet
     old, new, deletion = version("Z", 1, 1, 10), version("Z", 2, 2, 20), version("Z", 3, 3, None)
     records = [{"key": "returned", "hash": 20, "winner": new}, {"key": "deleted", "winner": deletion}]
     versions = [{"key": "returned", **old}, {"key": "returned", **new}, {"key": "deleted", **old}]
-    mode = replace(PUSH, is_full=True, sends=Allowed.ROWS, situation=Situation.RESEND)
+    mode = replace(RECEIVING, is_full=True, sends=Allowed.ROWS, situation=Situation.RESEND)
     decided = decisions(spark, mode, {"returned": 10}, versions, records, resend_above=2)
     assert {key: (row["edit"], row["action"], row["hash"]) for key, row in decided.items()} == {
         "returned": ("sent", None, 10), "deleted": ("sent", None, None),

@@ -15,7 +15,7 @@ from pfspark.spark.runtime import tuning
 from pfspark.sync import table
 
 LOW = {
-    "BASE_RECORDS": 5,
+    "UNMERGED_RECORDS": 5,
     "BATCH_BYTES": 1_800,
     "BROADCAST_KEYS": 2,
     "BULK_ROWS": 2,

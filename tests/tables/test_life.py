@@ -19,7 +19,7 @@ WORDS = {
     **{f"--{each}": {"command": each} for each in (Command.RESET, Command.RESEED, Command.REFILL)},
     "approved": {"verdict": Command.APPROVE},
     "rejected": {"verdict": Command.REJECT},
-    "sync_table": {"follows_rebuilds": False},
+    "sync_table": {"is_from_replicate": False},
     "--no-delete": {"sends": Allowed.ROWS},
     "receive_only": {"sends": Allowed.NOTHING},
     "never_deletes": {"never_deletes": True},
@@ -177,7 +177,7 @@ def test_no_combination_of_facts_discards_rows_unasked():
         if action is Action.REFILL and Command.REFILL is not facts.command and Command.REJECT is not facts.verdict:
             assert facts.change is Change.UNFILLED or (facts.change is Change.TORN and not facts.has_unsent_edits), facts
         assert action is not Action.ANNOUNCE_DROP or facts.verdict is Command.APPROVE, facts
-        if action is Action.SYNCHRONIZE and facts.change is Change.REBUILT and facts.follows_rebuilds and facts.command is None:
+        if action is Action.SYNCHRONIZE and facts.change is Change.REBUILT and facts.is_from_replicate and facts.command is None:
             assert facts.may_replace_copies or (facts.has_key and facts.never_deletes and facts.sends is Allowed.ROWS), facts
         assert action is not Action.ADOPT or facts.equals_replicated, facts
 

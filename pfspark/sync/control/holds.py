@@ -63,7 +63,7 @@ class Holds:
         self, store: Store, recorder: HealthRecorder, options: Options, request: AdminRequest | None, *, is_unknown: bool
     ) -> None:
         self._store, self._recorder, self._options = store, recorder, options
-        directions = (str(Wait.PULL),) * options.pulls + (str(Wait.PUSH),) * options.pushes
+        directions = (str(Wait.SEND),) * options.sends + (str(Wait.WRITE),) * options.receives
         self._directions = directions if options.delete or options.reset else ()  # any other pass sees no deletions
         self._directions = (*map(str, Wait),) if options.reseed or options.refill else self._directions  # they end all
         self.request, self.has_rejected = request if request and self._directions and not request.is_reset else None, False

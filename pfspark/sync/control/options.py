@@ -57,7 +57,7 @@ class Options:
                 self.reseed + self.refill + self.reset > 1,
                 "--reseed keeps the table's rows, --refill takes the replicated ones, and --reset merges both. Choose one.",
             ),
-            (self.reseed and not self.pulls, "A reseed sends the table's rows. Use --direction send or both."),
+            (self.reseed and not self.sends, "A reseed sends the table's rows. Use --direction send or both."),
             (
                 self.verify and (self.watch or self.is_repair),
                 "--verify only compares, and does so once. Omit --watch, --reset, --reseed and --refill.",
@@ -78,19 +78,19 @@ class Options:
         return self.reset or self.reseed or self.refill
 
     @property
-    def pulls(self) -> bool:
-        """Whether the lake may be changed."""
+    def sends(self) -> bool:
+        """Whether the target's changes may be sent to the lake."""
         return self.direction != "push"
 
     @property
-    def pushes(self) -> bool:
-        """Whether the target may be changed."""
+    def receives(self) -> bool:
+        """Whether the lake's changes may be written to the target."""
         return self.direction != "pull"
 
     @property
     def allowed_to_send(self) -> Allowed:
         """What a pass over a table may send: nothing, rows, or rows and deletions."""
-        if not self.pulls:
+        if not self.sends:
             return Allowed.NOTHING
         return Allowed.ROWS_AND_DELETIONS if self.delete else Allowed.ROWS
 

@@ -168,7 +168,7 @@ def _requested_options(options: Options, request: AdminRequest) -> Options:
     if request.command == Command.REFILL:
         return replace(options, refill=True, is_requested=True)
     if request.command == Command.RESEED:
-        return replace(options, reseed=True, direction="both" if options.pushes else "pull", is_requested=True)
+        return replace(options, reseed=True, direction="both" if options.receives else "pull", is_requested=True)
     return replace(options, reset=True, wait=request.command == Command.RESET, is_requested=True)
 
 

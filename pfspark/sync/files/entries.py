@@ -54,15 +54,15 @@ class Files(Entries):
         sync, options = self._sync, self._sync.options
         if options.reset or any(totals[each] for each in SyncAction if each not in (SyncAction.NONE, SyncAction.WAIT)):
             self._marker.begin_changes()
-        kinds = SyncAction.RECORD, SyncAction.KEEP, *(SyncAction.POST, SyncAction.MODIFY) * options.pulls
+        kinds = SyncAction.RECORD, SyncAction.KEEP, *(SyncAction.POST, SyncAction.MODIFY) * options.sends
         for rows in () if options.dry_run else sync.pages(actions, *kinds, pairs={id for each in kinds for id in totals[each]}):
             sync.mapping.write(self._originals.history.records_for(rows))
-        if options.pulls:
+        if options.sends:
             sync.prepare_posts(totals[SyncAction.POST])
             # A withdrawal would make the bases of a user's edit stale. The round that ingests the edit causes another pass.
             edited = {*totals[SyncAction.MODIFY], *(totals[SyncAction.DELETE] if options.delete else ())}
             self._edits.withdraw_repetitions(sync.active.keys() - edited)
-        if not options.pushes:
+        if not options.receives:
             writes = sync.lookup.records(actions, "pair", "is_present", action=SyncAction.WRITE)
             self._outdated = {row["pair"] for row in writes if row["is_present"]}
         elif not options.dry_run:
@@ -215,7 +215,7 @@ class Files(Entries):
 
     def outcome(self, pair: Pair) -> tuple[int, Container | None]:
         """The match by content ends once it has dealt with every file."""
-        is_matched = self._sync.options.pulls and not pair.needs_retry and pair.id not in self._outdated
+        is_matched = self._sync.options.sends and not pair.needs_retry and pair.id not in self._outdated
         return MATCHED if is_matched else pair.first_new, self._listing.container(pair.name or "", MATCHED)
 
     def finish(self) -> None:

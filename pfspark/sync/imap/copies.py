@@ -28,10 +28,10 @@ def read_copies(sync: SyncPass) -> Relation:
     identities = identities.union(evaluator.from_records(_identify(sync, unread), identities.columns))
     identified = items.identified(versions.node, identities=identities.node)
     outputs = {"copies": items.copies(identified)}
-    if sync.options.pushes:
+    if sync.options.receives:
         outputs["not_mail"] = items.not_mail(identified)
     results = evaluator.run_all(outputs)
-    for row in evaluator.records(results["not_mail"], ["pair", "item"]) if sync.options.pushes else ():
+    for row in evaluator.records(results["not_mail"], ["pair", "item"]) if sync.options.receives else ():
         reason = UNREADABLE if row["is_unreadable"] else "it is not mail"
         sync.leave_out(pairs[row["pair"]], f"{item_label(row)}: {reason}", is_lasting=not row["is_unreadable"])
     return results["copies"]

@@ -71,5 +71,5 @@ class Messages(Entries):
         """`first_new` advances, so that a message that a restore brings back under its old UID does not count as new."""
         assert pair.name is not None
         end, status = self._pull.handled_until.get(pair.id, 0), self._mailboxes.final_status(pair.name)
-        advances = self._sync.options.pulls and pair.first_new < end < NO_UID_NEXT
+        advances = self._sync.options.sends and pair.first_new < end < NO_UID_NEXT
         return end if advances else pair.first_new, status and container_of(status)

@@ -72,7 +72,7 @@ class Pull:
         self.copies = copies = read_copies(sync)
         links = evaluator.run(plan.links(records.node, listing=listing.node))
         lost = sync.lost(evaluator.run(plan.without_item(links.node, copies=copies.node)))
-        to_repost = lost if sync.options.pulls else Relation.empty(lost.columns)
+        to_repost = lost if sync.options.sends else Relation.empty(lost.columns)
         unrecorded = evaluator.run(plan.unrecorded(listing.node, links=links.node, lost=to_repost.node))
         self._links = evaluator.run(decisions.except_records(links.node, others=lost.node))
         if not unrecorded.is_empty:
@@ -105,8 +105,8 @@ class Pull:
         rows = sync.evaluator.records(plan.losses(links.node, copies=self._listed_copies.node), ["pair"])
         bounds = track_emptying(sync, [Absences(**row) for row in rows])
         highest = Relation.of(({"pair": pair, "highest_uid": bound} for pair, bound in bounds.items()), plan.BOUNDS)
-        deletes = options.delete and options.pulls
-        if bounds and options.pushes and not deletes:
+        deletes = options.delete and options.sends
+        if bounds and options.receives and not deletes:
             gone = sync.evaluator.run(plan.gone(links.node, bounds=highest.node))
             amount = counted(gone.estimated_rows, "mapped email")
             logger.warning("The server has lost all %s at once, so it is refilled.", amount)
@@ -136,7 +136,7 @@ class Pull:
 
     def _pull(self, unrecorded: Relation) -> None:
         sync, done = self._sync, 0
-        if sync.options.pulls:
+        if sync.options.sends:
             sync.prepare_posts(sync.lookup.values(unrecorded, "pair"))
         for batch in self._batches(unrecorded):
             self._commit(batch)
@@ -191,7 +191,7 @@ class Pull:
 
     def _report(self, pair: Pair, message: Fetched) -> None:
         place = f"UID {message.uid} of the mailbox {pair.name!r}"
-        if message.is_unreadable or self._sync.options.pulls:
+        if message.is_unreadable or self._sync.options.sends:
             self._sync.leave_out(pair, f"{place}: {message.problem}", is_lasting=not message.is_unreadable)
         if message.is_unreadable:
             self._postpone(pair, [message.uid])
@@ -220,7 +220,7 @@ class Pull:
             if is_posted:
                 posts.append((message, row["next_id"]))
                 # A sync that only pushes submits nothing. A later pull finds no edit with the next ID, and posts the mail.
-                row["edit_id"] = row["original_id" if sync.options.pulls else "next_id"]
+                row["edit_id"] = row["original_id" if sync.options.sends else "next_id"]
             if row["action"] == SyncAction.KEEP:
                 self._kept[row["pair"]] += 1
             if row["action"] != SyncAction.NONE:
@@ -228,7 +228,7 @@ class Pull:
                 flags = {"is_present": True, "is_earlier": False, "is_posted": is_posted}
                 recorded.append(row | flags | {"kind": MappingKind.MESSAGE, "recorded": state})
         sync.record(cast(Decision, row) for row in recorded if not row["is_posted"] or row["next_id"] == row["original_id"])
-        if posts and sync.options.pulls:
+        if posts and sync.options.sends:
             self._post(posts)
         sync.record(cast(Decision, row) for row in recorded if row["is_posted"] and row["next_id"] != row["original_id"])
         self._links = self._links.union(Relation.of(recorded, plan.LINKS))

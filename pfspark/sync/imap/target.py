@@ -64,7 +64,7 @@ class _MailboxTree(Tree):
         sync.select_root(self._names.root)
         recorded, listed = {each.name for each in sync.recorded_pairs}, server.mailboxes(self._names)
         interrupted = [name for name in listed if name.endswith(REMOVING) and name.removesuffix(REMOVING) in recorded]
-        for name in interrupted if sync.options.pushes and not sync.options.dry_run else ():
+        for name in interrupted if sync.options.receives and not sync.options.dry_run else ():
             self._rename_back(name)
         if interrupted or recorded - listed.keys():  # a listing can be incomplete
             listed = {name: each for name, each in listed.items() if name not in interrupted} | server.mailboxes(self._names)
@@ -86,7 +86,7 @@ class _MailboxTree(Tree):
                     survey.add(name)
                     survey.unreadable[name] = error.response
             sync.renew()
-        if not (survey.names or recorded or sync.options.pushes):
+        if not (survey.names or recorded or sync.options.receives):
             raise UsageError(
                 f"The server has no mailbox {self._names.root!r}. Check its spelling and case, and the user's rights."
             )

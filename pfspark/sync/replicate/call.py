@@ -187,7 +187,7 @@ def make_call(request: SchemaRequest, recorder: HealthRecorder, renew: Renew, re
     if options.verify and not options.dry_run:
         record_verifications(site, {**result.verified, **_verification_of_schema(request, recorder.health, result)}, began)
     elif not (options.verify or options.is_repair or options.dry_run):
-        call = Call(at=datetime.now(UTC), round=snapshot.row.round if options.pushes else 0, left_out=sorted(left_out))
+        call = Call(at=datetime.now(UTC), round=snapshot.row.round if options.receives else 0, left_out=sorted(left_out))
         sweeps, has_swept = Sweeper(site, request.schema, request.commands, renew).run(folders, recorder.health.sweeps)
         _give_sign_of_life(request, recorder, call, result, sweeps, catch_up.awaited)
         result.add_sweeps(sweeps, has_edits=has_swept)
@@ -338,10 +338,10 @@ def _find_members(
     local = _local_names(request, listed or (), result)
     if not catch_up.for_unknown_tables(has_tables=bool(local or folders)):  # otherwise any name may still arrive
         _warn_about_unknown_names(request, local, folders, exists=listed is not None)
-    if listed is None and folders and (options.pushes or options.refill) and not (options.dry_run or options.verify):
+    if listed is None and folders and (options.receives or options.refill) and not (options.dry_run or options.verify):
         discovery.create_schema(site.tables.spark, schema)
     # `unpaired` and `new` are local tables without a folder. `unreplicated` are folders of which this site has no replica.
-    unpaired = [name for name in local if name not in folders] if options.pulls else []
+    unpaired = [name for name in local if name not in folders] if options.sends else []
     examined = zip(unpaired, pool.map(lambda name: _examine(request, local[name], result), unpaired), strict=True)
     new = {name: rows for name, rows in examined if rows is not None}
     unreplicated = {name: each.store.root for name, each in folders.items() if each.folder is None}
@@ -445,6 +445,6 @@ def _members(
         of_table = Request(
             each.store, request.schema.table(local.get(name, name)), request.keys.get(name), request.options,
             request.commands_for(name), is_full=request.options.verify, is_policy_exempt=request.is_policy_exempt,
-            follows_rebuilds=True,
+            is_from_replicate=True,
         )  # fmt: skip
         yield Member(name, of_table, each.folder, each.creator, each.superseded)

@@ -289,7 +289,7 @@ def _as_problem(request: Request, notice: str) -> str:
 def _is_absent(observed: Observation) -> bool:
     """Return whether a table has never existed here, and the pass cannot create it."""
     # Creating the table takes change sets in the folder, and a call that may write received rows.
-    can_create = observed.listing.all_sets and observed.request.options.pushes
+    can_create = observed.listing.all_sets and observed.request.options.receives
     return not (observed.table or observed.records.states or can_create)
 
 

@@ -67,10 +67,10 @@ class Arrival:
 
     def _waiting_rows(self, state: State) -> Iterator[str]:
         """Yield why a table may lack versions below its cursors. An unsent edit keeps a version from being written too."""
-        if rows := state.tally.waiting.get(Wait.PUSH):
+        if rows := state.tally.waiting.get(Wait.WRITE):
             remedy = "Replicate there without --no-delete and --direction send."
             yield f"Site {self.site} has not written the changes of {counted(rows, 'row')}. {remedy}"
-        if rows := state.tally.waiting.get(Wait.PULL):
+        if rows := state.tally.waiting.get(Wait.SEND):
             remedy = "Replicate there without --no-delete and --direction receive, or discard them with --refill."
             yield f"Users of site {self.site} have changed {counted(rows, 'row')}, which it has not sent. {remedy}"
         if state.unsent_rebuild or state.is_in_doubt or state.has_hidden_edits or state.pending_layout:
@@ -109,7 +109,7 @@ class Arrival:
         yield from self._unapplied_commits(report)
         if not self.table.goals:
             yield from _problem_times(self.table.report)
-        for state, direction in (ours, Wait.PULL), (theirs, Wait.PUSH):
+        for state, direction in (ours, Wait.SEND), (theirs, Wait.WRITE):
             if state and state.tally.waiting.get(direction):
                 yield from_micros(state.step)
                 yield from _problem_times(report) if state is theirs else ()

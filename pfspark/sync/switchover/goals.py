@@ -89,7 +89,7 @@ class AwaitedTable:
             cause = "It does not exist at this site any more."
         elif state is None:
             cause = "This site has not replicated it yet."
-        elif rows := state.tally.waiting.get(Wait.PULL):
+        elif rows := state.tally.waiting.get(Wait.SEND):
             cause = f"This site has not sent its changes of {counted(rows, 'row')}."
             remedy = "Replicate here without --no-delete and --direction receive."
         else:
@@ -111,7 +111,7 @@ class AwaitedTable:
         state = self.report.confirmed
         if state is None or state.step == self._examined_step or lineage(state) in self.goals:
             return None
-        has_unsent = state.tally.waiting.get(Wait.PULL) or state.unsent_rebuild or state.has_hidden_edits or state.is_in_doubt
+        has_unsent = state.tally.waiting.get(Wait.SEND) or state.unsent_rebuild or state.has_hidden_edits or state.is_in_doubt
         return None if has_unsent or state.is_retired else state
 
     def _add_goal(self, table: UserTable | None) -> None:

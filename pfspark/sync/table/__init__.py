@@ -19,8 +19,8 @@ Syncs and passes:
 - A *sync* links a table or a schema at one site to a folder. Its *health* is its stored status row, which `pfspark status`
   reports, and whose `target` is the SQL name of that table or schema.
 - A *pass* is one run of the sync between the user's Delta table and its folder.
-- Directions are named from the lake's side: a *pull* sends the table's edits to the folder, and a *push* writes those of other
-  sites to the table.
+- A pass *sends* the table's edits to the folder, and *receives* those of other sites by writing them to the table. Stored values
+  and the counts of `Lake.sync_table` call these directions `pull` and `push`.
 - The *scope* is the keys that a pass compares. A *decision* says what to send, write and record for one of them.
 - A *waiting* key has a change that an earlier pass could not send or write.
 - A *held* change is not applied until an administrator gives a *verdict*, which approves or rejects it.

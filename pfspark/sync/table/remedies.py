@@ -89,19 +89,18 @@ class Commands:
 
     def receiving(self, *, delete: bool = False) -> Commands:
         """Return a copy whose commands receive changes and, with `delete`, deletions. They send only if the user's call does."""
-        # `pulls` means that the call sends this table's edits.
-        changed = self.with_direction("both" if self.options.pulls else "receive")
+        changed = self.with_direction("both" if self.options.sends else "receive")
         return replace(changed, options=replace(changed.options, delete=True), is_changed=True) if delete else changed
 
     def sending_all(self) -> Commands:
         """Return a copy whose commands send changes and deletions. They receive only if the user's call does."""
-        options = replace(self.options, direction="both" if self.options.pushes else "send", delete=True)
+        options = replace(self.options, direction="both" if self.options.receives else "send", delete=True)
         return replace(self, options=options, is_changed=self.is_changed or options != self.options)
 
     def reseed(self) -> str:
         """Return the call that replaces the tables of the other sites with this one."""
-        # A reseed must send, so a call that only receives (`pulls` is false) gets the direction "both".
-        return (self if self.options.pulls else replace(self, options=self.with_direction("both").options)).repeat("--reseed")
+        # A reseed must send, so a call that only receives gets the direction "both".
+        return (self if self.options.sends else replace(self, options=self.with_direction("both").options)).repeat("--reseed")
 
     def of_lake(self, *arguments: str) -> str:
         """Return another pfspark command for the same lake."""

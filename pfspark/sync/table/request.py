@@ -35,7 +35,7 @@ class Request:
         only_appends: Whether an earlier attempt of the pass has found that Delta aborts every MERGE.
         measures_rows: Whether an earlier attempt has found a row that is too large to be sent.
         unedited_copy: Set if the table is only a copy from a folder that this one has superseded.
-        follows_rebuilds: Whether the pass is part of `replicate`, which sends rebuilds and drops by itself. `key` then only
+        is_from_replicate: Whether the pass is part of `replicate`, which sends rebuilds and drops by itself. `key` then only
             applies to a table that is new to its folder, or rebuilt.
     """
 
@@ -49,7 +49,7 @@ class Request:
     only_appends: bool = False
     measures_rows: bool = False
     unedited_copy: UneditedCopy | None = None
-    follows_rebuilds: bool = False
+    is_from_replicate: bool = False
 
     @property
     def pair(self) -> str:
@@ -66,7 +66,7 @@ class Request:
 
     def first_facts(self, folder: Folder) -> TableFacts:
         """Return what `pfspark syncs list` shows about the table while it has applied nothing yet."""
-        last_round = 0 if self.options.pushes else None
+        last_round = 0 if self.options.receives else None
         return TableFacts(pair=self.pair, folder=folder.id, name=self.name.shown, round=last_round, can_be_awaited=True)
 
     def source_of(self, table_id: str | None) -> str:

@@ -60,7 +60,7 @@ from pfspark.sync.table.comparing.comparison import equals_replicated
 from pfspark.sync.table.comparing.decisions import Decisions, compare_rows
 from pfspark.sync.table.comparing.deletion_limit import Held, Limit, limit_deletions, require_valid_keys
 from pfspark.sync.table.comparing.oversized_rows import OversizedRowError, leave_out_oversized_rows
-from pfspark.sync.table.comparing.replacement import Replacement, Verdict, plan_replacement, review_replacement, standing_hold
+from pfspark.sync.table.comparing.replacement import Replacement, plan_replacement, review_replacement, standing_hold
 from pfspark.sync.table.comparing.values import compose_rows
 from pfspark.sync.table.comparing.write_limits import leave_out_changes, leave_out_unfit_rows
 from pfspark.sync.table.delta import policies, schema_changes
@@ -99,7 +99,8 @@ class Next(Enum):
     """The attempt has confirmed the write of an interrupted pass, created the table or altered it, and has yet to write."""
     FOLLOW_UP = auto()
     """The attempt has made a write that was not as intended. Another one looks at its result."""
-    RESEED = auto()
+    AFTER_REJECTION = auto()
+    """An administrator has rejected the replacement of the table. Another attempt replaces those of the other sites instead."""
 
 
 class _WriteRefusedError(Exception):
@@ -136,7 +137,7 @@ def run_pass(request: Request, supervisor: Supervisor, observed: Observation | N
             request = replace(request, measures_rows=True)
         except _WriteRefusedError as error:
             logger.info("Only sending the edits of %s, because it refuses those of other sites", request.name.shown)
-            sending = replace(request, options=replace(request.options, direction="pull"))
+            sending = replace(request, options=replace(request.options, direction="send"))
             run_pass(sending, replace(supervisor, holds=supervisor.holds.of_sending()))
             raise error.refusal from error.refusal.__cause__
         else:
@@ -153,12 +154,12 @@ def _options_for(following: Next, options: Options) -> Options:
     The rejection of a replacement turns the pass into a reseed. An attempt that only checks the result of a reset or a refill
     must not repeat it.
     """
-    if following is Next.RESEED:
+    if following is Next.AFTER_REJECTION:
         return replace(options, reseed=True, is_requested=True)
     if following is Next.FOLLOW_UP and options.reset:  # it must neither repeat the reset nor delete what that has spared
         return replace(options, reset=False, delete=False)
     if following is Next.FOLLOW_UP and options.refill:
-        return replace(options, refill=False, direction="push")
+        return replace(options, refill=False, direction="receive")
     return options
 
 
@@ -192,7 +193,7 @@ def _attempt(observed: Observation, supervisor: Supervisor) -> Next:
     if obstacle := find_obstacle(observed, classified.situation):
         log.report([obstacle])
     # There is nothing to do if the folder has no change sets and this call does not send.
-    elif observed.listing.sets or observed.request.options.pulls:
+    elif observed.listing.sets or observed.request.options.sends:
         return _follow(make_plan(observed, classified), supervisor)
     return Next.NOTHING
 
@@ -205,7 +206,7 @@ def _may_have_moved(observed: Observation) -> bool:
     """
     request = observed.request
     return bool(observed.listing.all_sets) and not (
-        observed.records.states or request.follows_rebuilds or request.options.dry_run
+        observed.records.states or request.is_from_replicate or request.options.dry_run
     )
 
 
@@ -230,7 +231,7 @@ def _key_for(ruling: Ruling) -> tuple[str, ...] | None:
         return key
     if ruling.action is Action.SYNCHRONIZE:
         return key_choice.key_for_edits(observed)
-    return None if observed.request.follows_rebuilds else observed.request.key
+    return None if observed.request.is_from_replicate else observed.request.key
 
 
 def _follow(plan: Plan, supervisor: Supervisor) -> Next:
@@ -272,7 +273,7 @@ def _sending_if_refused(observed: Observation) -> Iterator[None]:
     try:
         yield
     except RefusedError as error:
-        if may_have_edits and options.pulls and options.pushes and not options.dry_run:
+        if may_have_edits and options.sends and options.receives and not options.dry_run:
             raise _WriteRefusedError(error) from error
         raise
 
@@ -311,11 +312,11 @@ def _synchronize_rows(plan: Plan, supervisor: Supervisor) -> Next:
     decisions, composed = compose_rows(leave_out_changes(decisions, only_appends=plan.only_appends))
     # There is an `outdated_table` if the whole table is to be overwritten with the replicated rows.
     if replacement := plan_replacement(observed, decisions) if observed.outdated_table else None:
-        verdict, notice = review_replacement(observed, decisions, replacement, supervisor.holds)
-        if verdict is Verdict.RESEED:
-            return Next.RESEED
-        if verdict is Verdict.HOLD:
-            log.report([notice])
+        review = review_replacement(observed, decisions, replacement, supervisor.holds)
+        if review.is_rejected:
+            return Next.AFTER_REJECTION
+        if review.hold:
+            log.report([review.hold])
             return Next.NOTHING
     if not (keeps_rows := bool(replacement and replacement.keeps_rows)):
         replacement = replacement and unfit_parts.fit_replacement(plan, decisions, composed, replacement)

@@ -78,7 +78,7 @@ class Containers:
     def remove(self, to_write: Collection[str]) -> None:
         """Remove the empty containers of marked folders, children first."""
         sync, pairing, options = self._sync, self._pairing, self._sync.options
-        if not (options.delete_folders and options.pushes) or options.dry_run:
+        if not (options.delete_folders and options.receives) or options.dry_run:
             return
         needed = {path for each in to_write for path in (*_ancestors(sync.active[each].path), sync.active[each].path)}
         removed = []

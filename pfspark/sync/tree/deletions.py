@@ -38,7 +38,7 @@ class Deletions:
     def __init__(self, sync: SyncPass, entries: Entries, actions: Relation, totals: Totals) -> None:
         """Report the deletions that are held back."""
         self._sync, self._entries, self._actions, options = sync, entries, actions, sync.options
-        kinds = [SyncAction.DELETE] * options.pulls + [SyncAction.REMOVE] * options.pushes if options.delete else []
+        kinds = [SyncAction.DELETE] * options.sends + [SyncAction.REMOVE] * options.receives if options.delete else []
         self.limit = Limit(sync, kinds, actions, entries.arrivals, totals)
         self._pairs = {kind: {*totals[kind]} for kind in kinds}
 

@@ -151,7 +151,7 @@ def _unapproved(losses: DataFrame, *, changes: DataFrame, pairs: DataFrame, has_
     return rows.where(~(is_removal & F.col("is_approved").eqNullSafe(True))).withColumns(
         {
             "deletion": _deletion_id(),
-            "direction": F.when(is_removal, Wait.PUSH).otherwise(Wait.PULL),
+            "direction": F.when(is_removal, Wait.WRITE).otherwise(Wait.SEND),
             "name": F.col("identity") if has_names else F.coalesce("item_name", "identity"),
         }
     )

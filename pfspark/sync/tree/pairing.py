@@ -114,7 +114,7 @@ class Pairing:
             if path is None and own_path not in tree.by_path and tree.was_deleted(record.folder_name):
                 self._deleted_folders.add(own_path)
                 self._left_alone.add(name)
-                if sync.options.pulls:
+                if sync.options.sends:
                     remedy = f"Delete the {sync.traits.container_noun} {name!r}, exclude it, or create the folder again"
                     sync.report(own_path, f"the folder was deleted or moved out of {sync.root_path}. {remedy}")
             elif path is None or path in paired:
@@ -140,7 +140,7 @@ class Pairing:
         new: dict[FolderPath, Pair] = {}
         for name, container in sorted(self.survey.containers.items()):
             path = self.survey.path(name)
-            if name in taken or not (sync.options.pulls or path in tree.by_path):
+            if name in taken or not (sync.options.sends or path in tree.by_path):
                 continue
             if other := by_path.get(path) or new.get(path):
                 sync.report(path, f"the {noun} {name!r} is skipped, because the folder belongs to {other.name!r}")
@@ -151,7 +151,7 @@ class Pairing:
         for path, reason in ({} if sync.options.dry_run else tree.create(new)).items():
             sync.report(path, f"the folder cannot be created: {reason.rstrip('.')}")
             del new[path]
-        if sync.options.pulls and not is_first_pass(sync):  # an old copy still has the containers that were removed since
+        if sync.options.sends and not is_first_pass(sync):  # an old copy still has the containers that were removed since
             tree.mark((path for path in new if not self._target.is_excluded(path, sync.patterns.dropped)), is_removed=False)
         for pair in new.values():
             self._add(pair)
@@ -164,7 +164,7 @@ class Pairing:
     def _keep_vanished(self, gone: list[PairRecord]) -> None:
         """Let the absence of a container travel only if another one shows that the tree is intact."""
         tree, options, noun = self._tree, self._sync.options, self._sync.traits.container_noun
-        travels = options.delete_folders and options.pulls and any(pair.record for pair in self.pairs.values())
+        travels = options.delete_folders and options.sends and any(pair.record for pair in self.pairs.values())
         paired = {pair.path for pair in self.pairs.values()}
         for record in gone:
             path = tree.paths.get(record.folder_name)
@@ -182,7 +182,7 @@ class Pairing:
                 self.pairs[record.id] = Pair(record.id, path, folder_name=record.folder_name, record=record, is_vanished=True)
                 continue
             self.vanished[path] = record
-            if options.pushes:
+            if options.receives:
                 option = "--delete" if self._sync.traits.deletes_containers else "--delete --delete-folders"
                 logger.warning(
                     "The %s %r has vanished, so it is refilled. With %s, deleting one of several removes it at all sites.",
@@ -193,7 +193,7 @@ class Pairing:
         sync, tree, target = self._sync, self._tree, self._target
         known = {pair.path for pair in self.pairs.values()} | self._left_folders | set(map(self.survey.path, self._left_alone))
         taken = {self.survey.path(pair.name): pair for pair in self.pairs.values() if pair.name}
-        for path in sorted(tree.by_path.keys() - known) if sync.options.pushes else ():
+        for path in sorted(tree.by_path.keys() - known) if sync.options.receives else ():
             if target.is_excluded(path) or not tree.open_folders(path):
                 continue
             if other := taken.get(path):
@@ -210,7 +210,7 @@ class Pairing:
         if pair.folders or pair.path not in self._tree.by_path:  # a dry run has not created the folder
             sync.count(pair.path, "known", 0)
             return True
-        if sync.options.pulls and pair.name and (entries := self.survey.containers[pair.name].entries):
+        if sync.options.sends and pair.name and (entries := self.survey.containers[pair.name].entries):
             remedy = "Add one with `pfspark replica add`, or exclude the folder"
             sync.report(pair.path, f"{sync.store.name} has no replica of the folder. {remedy}", entries)
         return False

@@ -58,9 +58,9 @@ class Renames:
         """Rename the side that still has the recorded name, or the container if both changed. Return whether that was done."""
         options, (name, path) = self._sync.options, self._recorded[pair.id]
         try:
-            if options.pushes and pair.path != path:
+            if options.receives and pair.path != path:
                 self._rename_container(pair)
-            elif options.pulls and pair.name != name:
+            elif options.sends and pair.name != name:
                 self._move_folder(pair)
             else:
                 return False

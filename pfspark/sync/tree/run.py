@@ -101,14 +101,14 @@ def _apply(sync: SyncPass, entries: Entries, containers: Containers) -> None:
     for rows in sync.pages(actions, SyncAction.FORGET, pairs=totals[SyncAction.FORGET]):
         sync.log_interrupted(Event.REMOVED, rows)
         sync.forget(rows)
-    if options.pulls and (totals[SyncAction.POST] or totals[SyncAction.MODIFY]):
+    if options.sends and (totals[SyncAction.POST] or totals[SyncAction.MODIFY]):
         entries.submit(actions)
     sync.log()
     deletions = Deletions(sync, entries, actions, totals)
     deletions.delete_items()  # after the posts, so that a moved entry has reached its new place
     containers.unpair(deletions.undo_rejected())
     containers.mark_vanished(actions, deletions.limit.held_pairs)
-    if options.pushes:
+    if options.receives:
         _push(sync, entries, containers, deletions, actions, totals)
     unchecked_pairs = [*totals[SyncAction.WAIT]] if sync.holds.current else []
     for id in unchecked_pairs:
@@ -147,6 +147,6 @@ def _totals(sync: SyncPass, rows: Relation) -> Totals:
         totals[row["action"]][pair.id] += row["entries"]
         if row["is_present"] and row["action"] not in (SyncAction.POST, SyncAction.MODIFY, SyncAction.WRITE):
             sync.count(pair.path, "known", row["entries"])
-        if row["doubt"] and sync.options.delete and sync.options.pulls:
+        if row["doubt"] and sync.options.delete and sync.options.sends:
             sync.leave_out(pair, f"{counted(row['entries'], 'deletion')} skipped, because {row['doubt']}", row["entries"])
     return totals

@@ -67,7 +67,7 @@ def storage_warning(observed: Observation) -> str | None:
     process.
     """
     request, table, spark = observed.request, observed.written_table, observed.request.store.tables.spark
-    if not request.options.pushes:
+    if not request.options.receives:
         return None
     location = table.detail.location if table else request.name.path
     if location is None:
@@ -91,7 +91,7 @@ def advise_identity(plan: Plan) -> None:
     INCREMENT BY for each site, and is omitted if the column already follows that scheme.
     """
     table = plan.observed.table
-    is_first = plan.situation.is_first or plan.situation is Situation.RESEED
+    is_first = plan.situation.is_first or plan.situation is Situation.FULL_COPY
     if not (table and is_first and table.has_identity_column and len(plan.columns.key) == 1):
         return
     field = columns.field_named(table.schema, plan.columns.key[0])

@@ -44,7 +44,7 @@ def schedule(request: Request, listing: Listing, state: State, sent: int) -> tup
     If superseded versions are to be pruned, that state's count of the versions since the last such check is reset.
     """
     keeps_versions = sent or any(each.versions and each.keeper == listing.folder.store for each in listing.complete)
-    is_check_due = request.options.pulls and keeps_versions and state.tally.unchecked * CHECKS_PER_TURNOVER >= state.tally.rows
+    is_check_due = request.options.sends and keeps_versions and state.tally.unchecked * CHECKS_PER_TURNOVER >= state.tally.rows
     if is_check_due and is_mostly_superseded(listing, state, sent):
         return Due.SUPERSEDED, state.with_versions_checked()
     # `complete` has the change sets that have arrived in full.

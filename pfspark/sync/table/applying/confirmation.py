@@ -145,34 +145,36 @@ def _compare_versions(
         return Relation.empty(struct(ROWS))  # nothing tells these edits from altered rows, and an edit must not be lost
     stored = read_records(records.tables, records.evaluator, records.pair).of_state(intended)
     current, is_compared = row_decisions.current_records(stored.node), reads_earlier and read is not None
-    base, before = (rows_at(version if is_compared else None) for version in (read, write.commit.version - 1))
+    as_read, before = (rows_at(version if is_compared else None) for version in (read, write.commit.version - 1))
     after = rows_at(write.commit.version)
     if not intended.key:
         after = row_instances.with_keys(
-            row_instances.without_concurrent_edits(after, before=before, base=base),
+            row_instances.without_concurrent_edits(after, before=before, as_read=as_read),
             records=current,
             versions=Relation.empty(struct(VERSIONS)).node,
             prefix=NewKeys(intended.writer, intended.step).node,
             pairs=False,
         )
     if not intended.key or (read is not None and not reads_earlier):
-        base = before = row_checks.written_rows(current) if intended.key else row_instances.recorded_rows(current)
+        as_read = before = row_checks.written_rows(current) if intended.key else row_instances.recorded_rows(current)
     # The records that this pass has stored.
     updated = stored.where(lambda column: column("step") == intended.step).node
-    return records.evaluator.run(row_checks.altered_records(current, updated=updated, base=base, before=before, after=after))
+    return records.evaluator.run(
+        row_checks.altered_records(current, updated=updated, as_read=as_read, before=before, after=after)
+    )
 
 
 def _tally(records: Records, intended: State, altered: Relation) -> Tally:
     """Return the running counts of the `intended` state, updated for the corrected records of the `altered` rows."""
     [counts], tally = records.evaluator.collect(_count_differences(altered.node)).to_pylist(), intended.tally
-    # `stored` counts all records, and `recent` those that are not merged yet. `Wait.PUSH` keys have yet to be written here.
+    # `stored` counts all records, and `recent` those that are not merged yet.
     return replace(
         tally,
         keys=tally.keys + counts["keys"],
         rows=tally.rows + counts["rows"],
         stored=tally.stored + altered.estimated_rows,
         recent=tally.recent + altered.estimated_rows,
-        waiting=tally.waiting | {Wait.PUSH: tally.waiting.get(Wait.PUSH, 0) + counts["waiting"]},
+        waiting=tally.waiting | {Wait.WRITE: tally.waiting.get(Wait.WRITE, 0) + counts["waiting"]},
     )
 
 

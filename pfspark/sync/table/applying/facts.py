@@ -32,7 +32,7 @@ def facts_after(plan: Plan, state: State, earlier: TableFacts) -> TableFacts:
     if has_worked or facts.key is None:  # jobs may spell the name differently, which must not make an idle pass commit
         key = [each.name for each in state.table_schema if each.name.lower() in state.key]
         facts = facts.model_copy(update={"name": observed.request.name.shown, "key": key})
-    if not plan.pushes:
+    if not plan.may_write:
         return facts.model_copy(update={"folder": observed.listing.folder.id}) if has_worked else facts
     listing, snapshot = observed.listing, observed.lookup.snapshot
     assert snapshot is not None
@@ -44,7 +44,7 @@ def facts_after(plan: Plan, state: State, earlier: TableFacts) -> TableFacts:
         return facts
     # The table is behind by the received changes that cannot be applied yet, and by the keys that wait to be written.
     behind = _commit_times(plan.arrivals.waiting)
-    if state.notices and tally.waiting.get(Wait.PUSH):  # the records do not say which change set each of these keys is from
+    if state.notices and tally.waiting.get(Wait.WRITE):  # the records do not say which change set each of these keys is from
         behind += [earlier.behind_since] if earlier.behind_since else _commit_times(plan.arrivals.ready)
     position = {"arrived": arrived, "folder": listing.folder.id, "round": snapshot.row.round}
     return facts.model_copy(update=position | {"behind_since": min(behind, default=None)})

@@ -16,7 +16,7 @@ from pfspark.sync.table.life.observation import Observation, Rebuild
 from pfspark.sync.table.notices import Notice
 from pfspark.sync.table.planning.plan import Plan
 from pfspark.sync.table.state.bases import Base
-from pfspark.sync.table.state.pass_state import BASE_RECORDS, State, Tally, UnsentRebuild, next_step
+from pfspark.sync.table.state.pass_state import UNMERGED_RECORDS, State, Tally, UnsentRebuild, next_step
 
 
 def next_state(plan: Plan, decisions: Decisions, held: Held, notices: Sequence[Notice]) -> State:
@@ -34,7 +34,7 @@ def next_state(plan: Plan, decisions: Decisions, held: Held, notices: Sequence[N
     state = State(
         step=step,
         first_step=last.first_step if last else step,
-        base_step=last.base_step if last else step - 1,
+        merged_after=last.merged_after if last else step - 1,
         base=_base(decisions, plan.writer.number, step),
         tally=tally,
         detail=table.detail if table else None,
@@ -72,8 +72,8 @@ def next_state(plan: Plan, decisions: Decisions, held: Held, notices: Sequence[N
     if plan.alteration:
         state = state.about_to_alter(plan.alteration.inherited, plan.alteration.changes)
     # Many records written at once, or those of a large first copy, are left out of later merges of the stored records.
-    is_base = totals.updated_records >= BASE_RECORDS or decisions.shared
-    return state.with_only(totals.updated_records, state.tally, state.base_step) if is_base else state
+    is_base = totals.updated_records >= UNMERGED_RECORDS or decisions.shared
+    return state.with_only(totals.updated_records, state.tally, state.merged_after) if is_base else state
 
 
 def _base(decisions: Decisions, number: int, step: int) -> Base | None:
@@ -113,7 +113,7 @@ def _rows_before_hold(plan: Plan, held: Held, tally: Tally) -> dict[Wait, int]:
     A pass that sees no deletions in a direction keeps that size, because the rows that it writes must not dilute the loss.
     """
     last, options = plan.observed.state, plan.observed.request.options
-    is_reviewed = {Wait.PULL: options.pulls and options.delete, Wait.PUSH: plan.pushes and options.delete}
+    is_reviewed = {Wait.SEND: options.sends and options.delete, Wait.WRITE: plan.may_write and options.delete}
     earlier = last.rows_before_hold if last else {}
     kept = {direction: rows for direction, rows in earlier.items() if tally.waiting[direction] and not is_reviewed[direction]}
     return kept | {direction: each.rows_before for direction, each in held.by_direction.items()}
@@ -125,7 +125,7 @@ def _unsent_rebuild(rebuild: Rebuild | None, held: Held, tally: Tally) -> Unsent
     One that has left the table empty has had no rows to send. The load that follows it must not be added to the former rows.
     """
     waits = rebuild is not None and (held.withholds_rows or not rebuild.is_sendable or not tally.table_rows)
-    return rebuild.unsent if rebuild and waits and tally.waiting[Wait.PULL] else None
+    return rebuild.unsent if rebuild and waits and tally.waiting[Wait.SEND] else None
 
 
 def _cursors(plan: Plan, sends: bool) -> dict[str, int]:
@@ -152,7 +152,7 @@ def _superseding(plan: Plan, cursors: Mapping[str, int]) -> dict[str, int]:
     last, listing = plan.observed.state, plan.observed.listing
     numbers = [*(last.superseding.items() if last else ())]
     numbers += (item for each in plan.incoming for item in (each.superseded_by or {}).items())
-    if (generation := listing.generation) and generation.base is not None:
+    if (generation := listing.generation) and generation.full_copy is not None:
         # An inherited change set can name earlier writers that were not inherited. Their change sets never arrive.
         listed, founder = {each.manifest.writer for each in listing.sets}, store_of(generation.founder)
         earlier = {writer for writer, _ in numbers if writer in generation.seen or store_of(writer) == founder} - listed
@@ -164,8 +164,8 @@ def _tally(decisions: Decisions, conflicts: int) -> Tally:
     """Return the running counts of keys, rows and records after the pass. `conflicts` is the number of conflicts before it."""
     before, totals = decisions.subject.tally, decisions.totals
     # `stored` counts all records. `writes` and `recent` count the passes and the records that later merges still cover.
-    # `unchecked` counts the row versions since the last search for superseded ones. Keys wait to be sent (PULL) or written
-    # (PUSH): `waited_for_*` counts the compared keys that did so before the pass, and `wait_for_*` those that do after it.
+    # `unchecked` counts the row versions since the last search for superseded ones.
+    # `waited_to_*` counts the compared keys that waited before the pass, and `wait_to_*` those that wait after it.
     return Tally(
         keys=before.keys + totals.new_keys,
         rows=decisions.untouched_rows + totals.rows_after,
@@ -177,8 +177,8 @@ def _tally(decisions: Decisions, conflicts: int) -> Tally:
         unchecked=before.unchecked + totals.sent + decisions.inputs.reader.count,
         conflicts=conflicts + totals.new_conflicts,
         waiting={
-            Wait.PULL: before.waiting.get(Wait.PULL, 0) - totals.waited_for_pull + totals.wait_for_pull,
-            Wait.PUSH: before.waiting.get(Wait.PUSH, 0) - totals.waited_for_push + totals.wait_for_push,
+            Wait.SEND: before.waiting.get(Wait.SEND, 0) - totals.waited_to_send + totals.wait_to_send,
+            Wait.WRITE: before.waiting.get(Wait.WRITE, 0) - totals.waited_to_write + totals.wait_to_write,
         },
     )
 

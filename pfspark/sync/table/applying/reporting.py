@@ -61,17 +61,17 @@ def standing_notices(plan: Plan, state: State | None) -> Iterator[Notice]:
     if state:
         yield from _edits_of_receiver(plan.observed, state)
     yield from _folder_notices(plan)
-    yield from _missing_successors(plan, state) if state and plan.pushes else ()
+    yield from _missing_successors(plan, state) if state and plan.may_write else ()
     yield from state.notices if state else ()
-    yield from state.layout_notices if state and plan.pushes else ()
+    yield from state.layout_notices if state and plan.may_write else ()
 
 
 def _edits_of_receiver(observed: Observation, state: State) -> Iterator[Notice]:
     """Yield a notice if users have changed a table that this site has only ever received, and this call does not send."""
-    request, edits = observed.request, state.tally.waiting.get(Wait.PULL)
+    request, edits = observed.request, state.tally.waiting.get(Wait.SEND)
     writers = (*state.cursors, *(state.generation.seen if state.generation else ()))
     has_sent = request.store.name in map(generations.store_of, writers)
-    if edits and request.follows_rebuilds and not (request.options.pulls or has_sent):
+    if edits and request.is_from_replicate and not (request.options.sends or has_sent):
         commands = request.commands
         yield (
             f"users have changed {counted(edits, 'row')} here, but this site has only ever received it. To discard their "
@@ -94,7 +94,7 @@ def _folder_notices(plan: Plan) -> Iterator[Notice]:
     arrived only in part. A call that does not write the table gets none.
     """
     request = plan.observed.request
-    if not request.options.pushes:
+    if not request.options.receives:
         return
     if prerequisites := plan.columns.prerequisites:
         causes = " and ".join(each.cause for each in prerequisites)
@@ -155,9 +155,9 @@ def row_notices(decisions: Decisions, held: Held, request: Request) -> Iterator[
         cause = "a site has discarded their values for a newer version, which has not arrived"
         yield f"{counted(rows, 'row')} not written, because {cause}. {keep_replicating(commands)}", rows
     for direction, (rows, cause, _) in held.by_direction.items():
-        others = " with the other changes of the overwrite" if direction is Wait.PULL and held.withholds_rows else ""
+        others = " with the other changes of the overwrite" if direction is Wait.SEND and held.withholds_rows else ""
         yield f"{counted(rows, 'deletion')} held{others}, because {cause}. {commands.decide()}", rows
-    if held.withholds_rows and Wait.PULL not in held.by_direction and (rows := totals.wait_for_pull):
+    if held.withholds_rows and Wait.SEND not in held.by_direction and (rows := totals.wait_to_send):
         cause = "the table was overwritten, and that is sent only together with its deletions"
         yield f"{counted(rows, 'change')} not sent, because {cause}. To send all, {commands.sending_all().repeat()}", rows
     if options.reset and options.delete and (rows := totals.spared):

@@ -107,9 +107,8 @@ def _held_deletions(observed: Observation, held: Held) -> HeldDeletions | None:
     Otherwise it is the last one, or None if there has been none.
     """
     options, last = observed.request.options, observed.announced_deletions
-    # To pull is to send this table's edits, so `Wait.PULL` selects the outgoing deletions.
-    count = hold.deletions if (hold := held.by_direction.get(Wait.PULL)) else 0
-    if not (options.pulls and (options.delete or options.reset)) or count == (last.count if last else 0):
+    count = hold.deletions if (hold := held.by_direction.get(Wait.SEND)) else 0
+    if not (options.sends and (options.delete or options.reset)) or count == (last.count if last else 0):
         return last
     return HeldDeletions(sync=observed.announcer, sequence=last.sequence + 1 if last else 1, count=count)
 
@@ -121,9 +120,9 @@ def _explain_undo(observed: Observation, deletions: int) -> None:
     version of the table already lacks the held rows.
     """
     state, table = observed.state, observed.table
-    if deletions and table and state and state.commit and Wait.PULL not in state.held and observed.user_commits:
+    if deletions and table and state and state.commit and Wait.SEND not in state.held and observed.user_commits:
         logger.log(
-            logging.INFO if observed.request.follows_rebuilds else logging.WARNING,  # for `replicate`, deletions are routine
+            logging.INFO if observed.request.is_from_replicate else logging.WARNING,  # its deletions are routine
             "Deleted %s. To undo all changes since the last pass, including those that arrive from other sites, run `%s`.",
             counted(deletions, "row"), restore_statements(table, state.commit),
         )  # fmt: skip

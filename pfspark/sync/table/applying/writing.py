@@ -177,7 +177,7 @@ def _prepare_table(plan: Plan, *, has_writes: bool) -> UserTable | None:
     """
     table, needs = plan.observed.written_table, plan.columns
     if table is None or not (
-        plan.pushes and (needs.missing or (needs.preparations and (has_writes or plan.observed.outdated_table)))
+        plan.may_write and (needs.missing or (needs.preparations and (has_writes or plan.observed.outdated_table)))
     ):
         return table
     schema_changes.alter(table, [*needs.preparations, *schema_changes.statements_for(table, needs.missing)])

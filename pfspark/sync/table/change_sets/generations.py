@@ -16,7 +16,7 @@ from collections.abc import Iterable, Mapping
 from pydantic import BaseModel, Field
 
 
-class Generation(BaseModel, frozen=True):
+class Generation(BaseModel, frozen=True, serialize_by_alias=True):
     """A reseed. The change sets from before a folder's first reseed have no generation.
 
     Attributes:
@@ -27,7 +27,7 @@ class Generation(BaseModel, frozen=True):
         seen: For the writers of earlier generations, the number up to which the reseeding table had their versions.
         is_dropped: Whether it has no rows because the table was dropped. The other sites then leave their tables alone.
         last_drop: The number of the latest earlier generation that `is_dropped`, or 0.
-        base: If it extends others, the ID of the first of these. That is empty if they precede the folder's first reseed.
+        full_copy: If it extends others, the ID of the first of these. That is empty if they precede the folder's first reseed.
         inherits: The earlier writers whose change sets still count, each with its last number.
     """
 
@@ -38,28 +38,28 @@ class Generation(BaseModel, frozen=True):
     seen: dict[str, int] = {}
     is_dropped: bool = False
     last_drop: int = 0
-    base: str | None = None
+    full_copy: str | None = Field(default=None, alias="base")
     inherits: dict[str, int] = {}
 
     def extends(self, earlier: Generation | None, cursors: Mapping[str, int]) -> bool:
         """Return whether a table of an `earlier` generation can continue in this one, without being replaced.
 
-        That requires that both generations build on the same full copy (`base`). Also, according to the table's `cursors`, all
+        That requires that both generations build on the same full copy. Also, according to the table's `cursors`, all
         versions that it has applied must come from the founder's store, and the reseeding table must have had them too (`seen`).
         """
         store = store_of(self.founder)
         has_only_inherited = all(
             store_of(writer) == store and cn <= self.seen.get(writer, cn - 1) for writer, cn in cursors.items()
         )
-        return self.base == base_of(earlier) and has_only_inherited
+        return self.full_copy == full_copy_of(earlier) and has_only_inherited
 
 
-def base_of(generation: Generation | None) -> str:
+def full_copy_of(generation: Generation | None) -> str:
     """Return the ID of the generation whose full copy this one builds on: its own, unless it extends another.
 
     The ID is empty for the time before the folder's first reseed.
     """
-    return "" if generation is None else generation.id if generation.base is None else generation.base
+    return "" if generation is None else generation.id if generation.full_copy is None else generation.full_copy
 
 
 def order_of(generation: Generation | None) -> tuple[int, int, str]:

@@ -150,10 +150,10 @@ class Manifest(BaseModel, frozen=True):
 def format_for(key: Sequence[str], generation: Generation | None, overwrite: Overwrite | None = None) -> Literal[1, 2, 3]:
     """Return the lowest manifest format that can express a change set, so that older releases refuse only what they must.
 
-    Format 2 adds generations and tables without a key. Format 3 adds generations that build on an earlier one (`base`) or follow
+    Format 2 adds generations and tables without a key. Format 3 adds generations that build on an earlier one or follow
     a drop of the table (`last_drop`), and the overwrites of tables without a key.
     """
-    if (generation and (generation.base is not None or generation.last_drop)) or (overwrite and not key):
+    if (generation and (generation.full_copy is not None or generation.last_drop)) or (overwrite and not key):
         return 3
     return 2 if generation or not key else 1
 

@@ -47,8 +47,8 @@ def next_pass(observed: Observation) -> Plan:
     is_awaiting_batches = not listing.has_all_versions(state.cursors) and observed.lookup.exists("backfill_array", **folder)
     if is_awaiting_batches and not listing.stores_with_lost_changes():
         raise _not_verifiable(request, "some of the replicated rows are still on their way")
-    options = replace(request.options, direction="push", delete=True)  # a pass that sends would first repeat any lost versions
-    key = None if request.follows_rebuilds else request.key
+    options = replace(request.options, direction="receive", delete=True)  # a pass that sends would first repeat any lost versions
+    key = None if request.is_from_replicate else request.key
     receiving = with_state(
         replace(observed, request=replace(request, options=options, key=key, is_full=False)),
         state.revisiting_waiting_keys(),

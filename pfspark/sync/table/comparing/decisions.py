@@ -216,11 +216,10 @@ def _initial_mode(plan: Plan, inputs: Inputs) -> Mode:
     """Translate the user's options into what the pass may send and write, before any limit on deletions narrows that."""
     options = plan.observed.request.options
     allowed = Allowed.ROWS_AND_DELETIONS if options.delete and not options.reset else Allowed.ROWS
-    # To pull is to send this table's edits, and to push is to write those of other sites to it.
     return Mode(
         situation=plan.situation,
-        sends=allowed if options.pulls else Allowed.NOTHING,
-        writes=allowed if plan.pushes else Allowed.NOTHING,
+        sends=allowed if options.sends else Allowed.NOTHING,
+        writes=allowed if plan.may_write else Allowed.NOTHING,
         is_full=inputs.scope.is_full,
         has_mixed_columns=plan.has_mixed_columns,
     )

@@ -1,6 +1,6 @@
 """Hold back the deletions that suggest a mistake, and carry out an administrator's verdict on them (`sync.control.holds`).
 
-Deletions are limited separately in each direction: `Wait.PULL` stands for those that this site sends, and `Wait.PUSH` for those
+Deletions are limited separately in each direction: `Wait.SEND` stands for those that this site sends, and `Wait.WRITE` for those
 that it receives.
 """
 
@@ -105,7 +105,7 @@ def limit_deletions(decisions: Decisions, limit: Limit, holds: Holds) -> tuple[D
     held = Held(sends_approved=bool(rebuild and rebuild.is_approved))
     if rebuild and not rebuild.is_sendable and decisions.mode.sends is not Allowed.NOTHING:
         decisions, held = _sending_nothing(decisions), replace(held, withholds_rows=True)
-    for direction in [Wait.PUSH] if rebuild and rebuild.is_counted else Wait:
+    for direction in [Wait.WRITE] if rebuild and rebuild.is_counted else Wait:
         decisions, held = _limit_direction(decisions, limit, held, direction, holds)
     return decisions, held
 
@@ -116,15 +116,15 @@ def _limit_direction(decisions: Decisions, limit: Limit, held: Held, direction: 
     Both are unchanged if the deletions are within the limit and none was held before. Otherwise approved deletions go ahead,
     rejected ones are undone, and the rest are held. Those that their own site has approved are exempt.
     """
-    is_pull, evaluator, subject = direction is Wait.PULL, decisions.evaluator, decisions.subject
-    count = decisions.totals.deleted_rows if is_pull else decisions.totals.received_deletions
-    earlier, overwrite = holds.current.get(direction), limit.rebuild.unsent if is_pull and limit.rebuild else None
+    is_outgoing, evaluator, subject = direction is Wait.SEND, decisions.evaluator, decisions.subject
+    count = decisions.totals.deleted_rows if is_outgoing else decisions.totals.received_deletions
+    earlier, overwrite = holds.current.get(direction), limit.rebuild.unsent if is_outgoing and limit.rebuild else None
     loss = _loss(decisions, limit, direction, count, earlier)
     # The edits of other sites can bring all rows back. A rejection must still discard those that the overwrite has written.
     if overwrite and earlier and not count and verdicts.on_overwrite(evaluator, overwrite, holds) is Command.REJECT:
         if undone := _undo_overwrite(decisions.materialized(), overwrite, Relation.empty(struct("key string"))):
             return undone, held
-        entries = holds.listed.where(lambda column: column("direction") == str(Wait.PULL))
+        entries = holds.listed.where(lambda column: column("direction") == str(Wait.SEND))
         return _sending_nothing(decisions), _overwrite_held(Hold(earlier.count, _INSEPARABLE, loss.before), entries)
     # Enough rows have come back to make the loss smaller than what was held, and no verdict (`holds.request`) is pending.
     is_filled_again = earlier is not None and loss.rows < earlier.count and not holds.request
@@ -155,7 +155,7 @@ def _limit_direction(decisions: Decisions, limit: Limit, held: Held, direction: 
         held,
         by_direction={**held.by_direction, **hold},
         rows=held.rows.union(undecided),
-        sends_approved=held.sends_approved or (is_pull and not approved.is_empty),
+        sends_approved=held.sends_approved or (is_outgoing and not approved.is_empty),
     )
     return _decide_without_deletions(decisions, direction, approved, rejected), held
 
@@ -184,12 +184,12 @@ def _undo_overwrite(decisions: Decisions, overwrite: UnsentRebuild, deletions: R
     assert decisions.subject.table is not None
     warn_about_earlier_edits(overwrite, decisions.subject.table)
     undoing = replace(decisions, inputs=replace(decisions.inputs, discarded=discarded))
-    return _decide_without_deletions(undoing, Wait.PULL, Relation.empty(deletions.columns), deletions)
+    return _decide_without_deletions(undoing, Wait.SEND, Relation.empty(deletions.columns), deletions)
 
 
 def _overwrite_held(hold: Hold, entries: Relation) -> Held:
     """Return the result of the limit for an overwrite that waits as a whole, and is listed with these `entries`."""
-    return Held({Wait.PULL: hold}, entries.select(struct(HELD)), withholds_rows=True)
+    return Held({Wait.SEND: hold}, entries.select(struct(HELD)), withholds_rows=True)
 
 
 def _sending_nothing(decisions: Decisions) -> Decisions:
@@ -203,22 +203,22 @@ def _decide_without_deletions(decisions: Decisions, direction: Wait, approved: R
     if not rejected.is_empty:
         records = decisions.evaluator.run(_undo_rejected_deletions(inputs.records.node, rejected=rejected.node))
         # Even a call that only sends writes these rows. Their records would otherwise lack rows that the other sites have.
-        restored = rejected.select(struct("key string")) if direction is Wait.PULL else inputs.restored
+        restored = rejected.select(struct("key string")) if direction is Wait.SEND else inputs.restored
         inputs = replace(inputs, records=records, restored=restored)
     mode = decisions.mode
-    limited = replace(mode, sends=Allowed.ROWS) if direction is Wait.PULL else replace(mode, writes=Allowed.ROWS)
+    limited = replace(mode, sends=Allowed.ROWS) if direction is Wait.SEND else replace(mode, writes=Allowed.ROWS)
     return decide(decisions.subject, inputs, limited)
 
 
 def _loss(decisions: Decisions, limit: Limit, direction: Wait, deletions: int, earlier: sync_health.Hold | None) -> Loss:
-    """Return by how many rows these deletions shrink the other sites' tables (PULL) or this one (PUSH), and the size before.
+    """Return by how many rows these deletions shrink the other sites' tables (SEND) or this one (WRITE), and the size before.
 
     New rows make up for deleted ones in a rebuild, and in a table without a key, where an update is a deletion and an insertion.
     Those of another site's rebuild do not make up for the deletions of an `earlier` hold, whose rows only this site still has.
     While deletions are held, the size is the one at which the hold began.
     """
     totals, state = decisions.totals, limit.state
-    if direction is Wait.PULL:
+    if direction is Wait.SEND:
         rows, inserted, is_rebuild = totals.rows_before, totals.sent_insertions, limit.rebuild is not None
     else:
         rows, inserted, is_rebuild = totals.rows_in_table, totals.written - totals.overwritten, limit.receives_rebuild
@@ -226,14 +226,14 @@ def _loss(decisions: Decisions, limit: Limit, direction: Wait, deletions: int, e
     before = decisions.untouched_rows + rows
     if state and state.has_hold(direction):  # the rows that were inserted since then must not dilute the loss
         before = state.rows_before_hold.get(direction, 0) or min(before, deletions)
-    if earlier and direction is Wait.PUSH and is_rebuild:
+    if earlier and direction is Wait.WRITE and is_rebuild:
         inserted = min(inserted, max(deletions - earlier.count, 0))
     return Loss(deletions - inserted if is_rebuild or not decisions.subject.key else deletions, before)
 
 
 def _describe(loss: Loss, limit: int, direction: Wait) -> str:
     """Return why deletions are held, as a clause for the message to the user."""
-    where = "at the other sites" if direction is Wait.PULL else "here"
+    where = "at the other sites" if direction is Wait.SEND else "here"
     # `loss` is the pair (lost rows, rows before). `max` keeps the total from being less than the lost rows.
     return f"the limit is {limit:,}, and they would delete {loss.rows:,} of {counted(max(loss), 'row')} {where}"
 
@@ -258,12 +258,12 @@ def _deletions(
     cover a later deletion of the same key, and for that of an overwrite the `statement`. `is_exempt` is true if the sending site
     has approved it. `name` is the SQL expression that describes the row to the user.
     """
-    is_push = F.lit(direction is Wait.PUSH)
+    is_incoming = F.lit(direction is Wait.WRITE)
     # A version is identified by its sender (`origin`) and its number (`cn`).
-    covers = is_push & F.expr("winner.origin = writer and winner.cn > above and winner.cn <= last")
-    is_deletion = CONDITIONS["received_deletions" if direction is Wait.PUSH else "deleted_rows"]
+    covers = is_incoming & F.expr("winner.origin = writer and winner.cn > above and winner.cn <= last")
+    is_deletion = CONDITIONS["received_deletions" if direction is Wait.WRITE else "deleted_rows"]
     rows = decisions.where(is_deletion).join(F.broadcast(approvals.distinct()), covers, "left")
-    version = F.when(is_push, F.concat_ws(":", "winner.origin", "winner.cn"))
+    version = F.when(is_incoming, F.concat_ws(":", "winner.origin", "winner.cn"))
     return rows.select(
         "key", F.concat_ws(" ", F.lit(str(direction)), "key", version, F.lit(statement).cast("string")).alias("deletion"),
         F.lit(str(direction)).alias("direction"), F.lit(path).alias("path"), F.expr(name).alias("name"),
@@ -294,6 +294,6 @@ def _undo_rejected_deletions(records: DataFrame, *, rejected: DataFrame) -> Data
     # `direction` is null for the keys that were not rejected. `seen` has the versions of the key that the table has had.
     cleared = {
         "hash": F.when(F.col("direction").isNull(), F.col("hash")),
-        "seen": F.when(~F.col("direction").eqNullSafe(Wait.PUSH), F.col("seen")),
+        "seen": F.when(~F.col("direction").eqNullSafe(Wait.WRITE), F.col("seen")),
     }
     return rows.withColumns(cleared).select(*records.columns)

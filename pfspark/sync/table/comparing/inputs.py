@@ -192,8 +192,7 @@ def _with_unsent_edits(plan: Plan, scope: Scope, records: Relation) -> Scope | N
     The change feed no longer lists these edits, so their rows must be looked up before an incoming version is applied. Return
     None if there are such keys in a table that has no key columns by which to look them up. All rows must then be compared.
     """
-    # `Wait.PULL` counts the keys with an unsent local edit.
-    if scope.has_waiting_keys or not (plan.incoming and plan.observed.tally.waiting.get(Wait.PULL)):
+    if scope.has_waiting_keys or not (plan.incoming and plan.observed.tally.waiting.get(Wait.SEND)):
         return scope
     changed = plan.observed.lookup.evaluator.run(_with_waiting(scope.changed.node, records=records.node))
     return replace(scope, changed=changed) if plan.columns.key or changed.count == scope.changed.count else None
@@ -227,7 +226,7 @@ def _takes_equal_rows_for_new(plan: Plan) -> bool:
     observed, table, state = plan.observed, plan.observed.table, plan.observed.state
     if not (table and state and plan.situation is Situation.ROUTINE and observed.shows_all_edits):
         return False
-    if observed.request.options.delete or state.has_hold(Wait.PULL):
+    if observed.request.options.delete or state.has_hold(Wait.SEND):
         return False
     return not (state.unsent_rebuild or any(map(table.is_overwritten_by, observed.user_commits)))
 
@@ -301,4 +300,4 @@ def _proven_versions(plan: Plan, versions: Relation, synchronized: Relation | No
 @rule(CHANGED, drives=("changed", "records"))
 def _with_waiting(changed: DataFrame, *, records: DataFrame) -> DataFrame:
     """Add the keys whose records show an unsent edit to the `changed` keys."""
-    return changed.join(records.where(row_decisions.is_waiting(Wait.PULL)).select("key"), "key", "full")
+    return changed.join(records.where(row_decisions.is_waiting(Wait.SEND)).select("key"), "key", "full")

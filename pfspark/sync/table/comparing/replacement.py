@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
-from enum import Enum, auto
+from typing import NamedTuple
 
 from pyspark.sql import DataFrame
 from pyspark.sql import functions as F
@@ -70,13 +70,11 @@ class Replacement:
         )
 
 
-class Verdict(Enum):
-    """What becomes of a replacement."""
+class Review(NamedTuple):
+    """Why a replacement does not go ahead: it `is_rejected`, or it waits for a verdict, as the notice `hold` says."""
 
-    REPLACE = auto()
-    HOLD = auto()
-    RESEED = auto()
-    """An administrator has rejected it, so this table's rows become the folder's instead."""
+    is_rejected: bool = False
+    hold: Notice | None = None
 
 
 def plan_replacement(observed: Observation, decisions: Decisions) -> Replacement:
@@ -155,29 +153,26 @@ def standing_hold(observed: Observation, holds: Holds) -> Notice | None:
 
     A review reads the whole table, so it is not repeated until either side changes or a verdict arrives.
     """
-    # A replacement is held as an incoming (PUSH) change. `holds.request` is a verdict that is still pending.
-    held = holds.current.get(Wait.PUSH)
+    # A replacement is held as an incoming change. `holds.request` is a verdict that is still pending.
+    held = holds.current.get(Wait.WRITE)
     is_standing = observed.action is Action.REPLACE and held and held.basis == _basis(observed) and not holds.request
     return _held_notice(held.subject, held.count, observed.request.commands) if held and is_standing else None
 
 
-def review_replacement(
-    observed: Observation, decisions: Decisions, replacement: Replacement, holds: Holds
-) -> tuple[Verdict, Notice]:
+def review_replacement(observed: Observation, decisions: Decisions, replacement: Replacement, holds: Holds) -> Review:
     """Decide whether the table may be replaced, given that this could discard changes that only this site has.
 
     It is replaced if there are none, or if all are approved. If all are rejected and the call may send, this table replaces those
-    of the other sites instead. Otherwise the changes are stored as held. The returned notice applies only in that case.
+    of the other sites instead. Otherwise the changes are stored as held.
     """
     entries, subject = _held_entries(observed, decisions, replacement)
     verdict = verdicts.on_all(decisions.evaluator, entries, holds)
-    notice = _held_notice(subject, entries.estimated_rows, observed.request.commands)
     if entries.is_empty or verdict is Command.APPROVE:
-        return Verdict.REPLACE, notice
-    if verdict is Command.REJECT and observed.request.options.pulls:
-        return Verdict.RESEED, notice
+        return Review()
+    if verdict is Command.REJECT and observed.request.options.sends:
+        return Review(is_rejected=True)
     holds.replace(entries, basis=_basis(observed), subject=subject)
-    return Verdict.HOLD, notice
+    return Review(hold=_held_notice(subject, entries.estimated_rows, observed.request.commands))
 
 
 def _held_notice(subject: str, entries: int, commands: Commands) -> Notice:
@@ -209,7 +204,7 @@ def _held_entries(observed: Observation, decisions: Decisions, replacement: Repl
     def whole_table(name: str) -> Relation:
         """Return one entry for the whole table. Its ID includes the checksum, so an approval excludes later edits."""
         entry = f"{held_id} {table.detail.id} {comparison and comparison.checksum}"
-        return verdicts.single_entry(observed, Wait.PUSH, entry, name)
+        return verdicts.single_entry(observed, Wait.WRITE, entry, name)
 
     if observed.action is not Action.REPLACE or _is_merged_copy(observed):
         return Relation.empty(struct(HELD)), ""
@@ -288,7 +283,7 @@ def _as_held(changed: DataFrame, *, generation: str, path: str, name: str) -> Da
     """
     return changed.select(
         F.concat_ws(" ", F.lit(generation), "key", "hash").alias("deletion"),
-        F.lit(str(Wait.PUSH)).alias("direction"),
+        F.lit(str(Wait.WRITE)).alias("direction"),
         F.lit(path).alias("path"),
         F.expr(name).alias("name"),
     )

@@ -138,7 +138,7 @@ def _with_waiting_keys(plan: Plan, changed: Relation) -> Relation:
     observed = plan.observed
     # `waits_for` is null or starts with "pull" or "push", so this selects all waiting keys. The statistics of this column let
     # Delta skip the files in which no key waits.
-    waiting = observed.records.stored_in(observed.state).where(lambda column: column("waits_for") >= str(Wait.PULL))
+    waiting = observed.records.stored_in(observed.state).where(lambda column: column("waits_for") >= str(Wait.SEND))
     keys = waiting.select(struct("key string")).fetched()
     count = changed.estimated_rows + sum(observed.tally.waiting.values())
     return materialized(observed.lookup.evaluator, _with_keys(changed.node, keys=keys.node), count)

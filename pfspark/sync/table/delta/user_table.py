@@ -36,7 +36,7 @@ logger = logging.getLogger(__name__)
 APPEND_ONLY = "delta.appendOnly"
 CHANGE_FEED, COLUMN_MAPPING = "delta.enableChangeDataFeed", "delta.columnMapping.mode"
 CREATED_BY = "pfspark.createdBy"
-"""The table property that marks a table as created by a sync. Only in such a table may a push enable Delta features."""
+"""The table property that marks a table as created by a sync. Only in such a table may a pass enable Delta features."""
 _VIEW = ("EXPECT_TABLE_NOT_VIEW", "DELTA_UNSUPPORTED_DESCRIBE_DETAIL_VIEW")
 _NOT_DELTA = ("DELTA_ONLY_OPERATION", "DELTA_TABLE_ONLY_OPERATION")
 _OWNED_BY_PIPELINE = ("STREAMING_TABLE_OPERATION_NOT_ALLOWED", "MATERIALIZED_VIEW_OPERATION_NOT_ALLOWED")

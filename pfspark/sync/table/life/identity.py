@@ -72,7 +72,7 @@ def _unsent_rebuild(table: UserTable, state: State, commits: Sequence[LoggedComm
         return replace(earlier, micros=last.micros, version=last.version, redefines=redefines)
     has_edits = any(each.changes_rows and not each.marker and each.commit.version < first.version for each in commits)
     # The unsent edits of an earlier release's overwrite cannot be told from others.
-    follows_edits = earlier is None and (has_edits or bool(state.tally.waiting.get(Wait.PULL)))
+    follows_edits = earlier is None and (has_edits or bool(state.tally.waiting.get(Wait.SEND)))
     return UnsentRebuild(
         micros=last.micros, version=last.version, redefines=redefines, first_version=first.version, follows_edits=follows_edits
     )

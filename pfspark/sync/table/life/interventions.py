@@ -68,7 +68,7 @@ def _retire(ruling: Ruling, supervisor: Supervisor) -> None:
     observed, log = ruling.observed, supervisor.log
     request, state, drop = observed.request, observed.state, observed.listing.generation
     assert drop is not None
-    if ruling.facts.is_successor and request.follows_rebuilds and not request.options.is_repair:
+    if ruling.facts.is_successor and request.is_from_replicate and not request.options.is_repair:
         return  # a call that sends will start its replication
     if state and not (state.is_retired or ruling.facts.is_successor or request.options.dry_run):
         supervisor.renew()
@@ -77,8 +77,8 @@ def _retire(ruling: Ruling, supervisor: Supervisor) -> None:
         f"site {generations.store_of(drop.founder)} has dropped the table, so it is no longer replicated. It is unchanged, and "
         f"can be dropped here. To replicate it again, {request.commands.reseed()}"
     )
-    # Only `replicate` follows rebuilds. A repair is --reset, --reseed or --refill.
-    if not request.follows_rebuilds or request.options.is_repair:
+    # A repair is --reset, --reseed or --refill.
+    if not request.is_from_replicate or request.options.is_repair:
         log.report([(notice, 1)])
     elif observed.table is None:
         log.is_gone = True
@@ -131,7 +131,7 @@ def _refuse(ruling: Ruling, supervisor: Supervisor) -> None:
         supervisor.renew()
         supervisor.holds.replace()
     is_sent_by_usual_call = change is Change.REBUILT or (change is Change.RECREATED and not ruling.facts.has_other_writers)
-    if is_sent_by_usual_call and observed.request.follows_rebuilds:
+    if is_sent_by_usual_call and observed.request.is_from_replicate:
         raise refusals.refuse_unsent_rebuild(observed.request, cause)
     raise refusals.refuse_table(observed.request, change, cause, table=observed.table, state=observed.state)
 
@@ -140,7 +140,7 @@ def _remember_rebuild(ruling: Ruling, supervisor: Supervisor) -> None:
     """Store a rebuild that the pass leaves unsent, because the table's log may lose its commit before another pass sends it."""
     observed, rebuild = ruling.observed, ruling.finding.rebuild
     state, request = observed.state, observed.request
-    if not (state and rebuild and request.follows_rebuilds) or state.is_retired or request.options.dry_run:
+    if not (state and rebuild and request.is_from_replicate) or state.is_retired or request.options.dry_run:
         return
     # Only a stored state may be stored again. The ruling can have derived another.
     if state in observed.records.states and (state.unsent_rebuild is None or state.unsent_rebuild.version != rebuild.version):

@@ -24,8 +24,7 @@ def key_for_reseed(observed: Observation) -> tuple[str, ...] | None:
     if the former key columns are no longer usable.
     """
     request, table, recorded = observed.request, observed.table, _recorded_key(observed)
-    # `follows_rebuilds` is true for `replicate`.
-    if not (table and request.follows_rebuilds):
+    if not (table and request.is_from_replicate):
         return recorded if request.key is None else request.key
     if (declared := keys.declared_key(table, request.key)) is not None:
         return declared
@@ -39,8 +38,7 @@ def key_for_edits(observed: Observation) -> tuple[str, ...] | None:
     yet, and warns if there is none. Later it only warns if the user names another key, because changing it takes a reseed.
     """
     request, table, state = observed.request, observed.table, observed.state
-    # `follows_rebuilds` is true for `replicate`.
-    if not request.follows_rebuilds:
+    if not request.is_from_replicate:
         return request.key
     if table is None:
         return None
@@ -68,7 +66,7 @@ def _recorded_key(observed: Observation) -> tuple[str, ...] | None:
 
     Return None if there is none yet. For `replicate`, that includes a new table that takes the name of a dropped one.
     """
-    if observed.listing.generation and observed.listing.generation.is_dropped and observed.request.follows_rebuilds:
+    if observed.listing.generation and observed.listing.generation.is_dropped and observed.request.is_from_replicate:
         return None
     return observed.state.key if observed.state else next((each.manifest.key for each in reversed(observed.listing.sets)), None)
 

@@ -209,7 +209,7 @@ def observe_table(request: Request, records: Records, history: History | None = 
     try:
         table = open_table(spark, request.name, records.states[0].known_table if records.states else None, history)
     except NotDeltaError:
-        if not (records.states and request.follows_rebuilds):
+        if not (records.states and request.is_from_replicate):
             raise
         table = None  # a view or a table of another format has taken the place of the replicated one
     validate_session(spark, settings_for_table(is_partitioned_by_time=table is not None and table.has_time_partitions))

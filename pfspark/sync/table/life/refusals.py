@@ -59,7 +59,7 @@ def refuse_rejection(request: Request, *, change: Change, table: UserTable | Non
 
 def refuse_unsent_rebuild(request: Request, cause: str) -> RefusedError:
     """Return the error for a rebuilt table in a call whose options do not allow sending that. `cause` is a clause."""
-    commands, limit = request.commands, "sends no deletions" if request.options.pulls else "only receives"
+    commands, limit = request.commands, "sends no deletions" if request.options.sends else "only receives"
     return RefusedError(
         f"Table {request.name.shown} {cause}, and a call that {limit} cannot send that. Nothing was changed. To discard its "
         f"rows, and take the replicated ones, {commands.repeat('--refill')}. To send it, {commands.sending_all().repeat()}."

@@ -110,15 +110,14 @@ def in_extending_generation(observed: Observation) -> Observation | None:
     state, generation, options = observed.state, observed.listing.generation, observed.request.options
     if not (state and generation and generation.extends(state.generation, state.cursors) and observed.listing.is_seeded):
         return None
-    # `pushes` means that the call writes the changes of other sites to this table.
-    if has_unsent_edits(observed) or follows_drop(state, generation) or not (options.pushes and options.delete):
+    if has_unsent_edits(observed) or follows_drop(state, generation) or not (options.receives and options.delete):
         return None
     return with_state(observed, state.in_generation(generation, generations.new_writer(observed.request.store.name)))
 
 
 def has_unsent_edits(observed: Observation) -> bool:
     """Return whether users may have changed rows that no pass has sent. If the table's log cannot rule that out, they may."""
-    return bool(observed.user_commits or observed.tally.waiting.get(Wait.PULL)) or not observed.shows_all_edits
+    return bool(observed.user_commits or observed.tally.waiting.get(Wait.SEND)) or not observed.shows_all_edits
 
 
 def is_outdated(observed: Observation) -> bool:
@@ -163,9 +162,9 @@ def has_reusable_records(observed: Observation) -> bool:
     state, listing = observed.state, observed.listing
     if state is None or state.is_in_doubt or observed.progress.abandoned or state.incarnation != observed.incarnation:
         return False
-    # `follows` is true for a change set that has not been fully processed. `Wait.PUSH` counts the keys left to write here.
+    # `follows` is true for a change set that has not been fully processed.
     inherited, has_all = _inheritable(observed), not any(each.manifest.follows(state.cursors) for each in listing.sets)
-    is_settled = has_all and listing.has_all_versions(inherited) and not state.tally.waiting.get(Wait.PUSH)
+    is_settled = has_all and listing.has_all_versions(inherited) and not state.tally.waiting.get(Wait.WRITE)
     # The last test: there must be writers to inherit if, and only if, the records have keys.
     return is_settled and len(inherited) <= MAX_INHERITED_WRITERS and bool(inherited) == bool(state.tally.keys)
 
@@ -196,7 +195,7 @@ def enter_generation(observed: Observation, action: Action, key: tuple[str, ...]
     if action is Action.SYNCHRONIZE:
         return forgotten
     if action is not Action.REPLACE:  # these send nothing, and need no permission to remove rows
-        request = replace(request, options=replace(request.options, direction="push", delete=True))
+        request = replace(request, options=replace(request.options, direction="receive", delete=True))
     return replace(forgotten, request=request, table=None, outdated_table=observed.table, rebuild=None)
 
 
@@ -218,7 +217,7 @@ def _start_generation(observed: Observation) -> Observation:
     else:
         assert state is not None
         generation = generation.model_copy(
-            update={"base": generations.base_of(state.generation), "inherits": _inheritable(observed)}
+            update={"full_copy": generations.full_copy_of(state.generation), "inherits": _inheritable(observed)}
         )
         started = with_state(observed, state.before_any_commit().in_generation(generation, generation.founder))
     return replace(started, listing=observed.listing.at_least(generation))

@@ -61,7 +61,7 @@ def rule_on_table(
     while (action := next_action(facts)) in (Action.COUNT_ROWS, Action.COMPARE_ROWS):
         if action is Action.COMPARE_ROWS:
             facts = replace(facts, equals_replicated=basis != unequal_basis and equals_replicated(observed))
-        elif holds and (held := holds.current.get(Wait.PULL)) and held.basis == basis and not holds.request:
+        elif holds and (held := holds.current.get(Wait.SEND)) and held.basis == basis and not holds.request:
             # An earlier pass has held this rebuild for the same data, and no verdict is pending, so reuse its result.
             facts, loss = replace(facts, loses_too_much=True), held.subject
         else:
@@ -143,8 +143,8 @@ def _known_facts(observed: Observation, finding: Finding, holds: Holds | None) -
     folder = _folder_change(observed, change)
     rivalry, rebuilt_at = find_rivalry(observed, folder, _rebuilt_at(observed, finding))
     # A state of an earlier release does not say whether deletions are sent, but only such a pass holds any.
-    sends_deletions = bool(state and state.sends_deletions) or bool(holds and Wait.PULL in holds.health.holds)
-    has_waiting_rows = bool(observed.tally.waiting.get(Wait.PULL)) or bool(state and state.held)
+    sends_deletions = bool(state and state.sends_deletions) or bool(holds and Wait.SEND in holds.health.holds)
+    has_waiting_rows = bool(observed.tally.waiting.get(Wait.SEND)) or bool(state and state.held)
     # The descriptions (manifests) of the changes in which other sites have sent rows.
     others = [
         each.manifest
@@ -157,7 +157,7 @@ def _known_facts(observed: Observation, finding: Finding, holds: Holds | None) -
         rivalry=rivalry,
         command=_command(request.options),
         verdict=verdicts.on_table(observed, holds) if holds else None,
-        follows_rebuilds=request.follows_rebuilds,
+        is_from_replicate=request.is_from_replicate,
         sends=request.options.allowed_to_send,
         never_deletes=not sends_deletions,
         has_key=bool(state and state.key),
@@ -168,7 +168,7 @@ def _known_facts(observed: Observation, finding: Finding, holds: Holds | None) -
         has_edits_unseen_by_reseed=reseeding.has_edits_unseen_by_reseed(observed),
         has_unapplied_rows=any(each.follows(observed.cursors) and not each.key for each in others),
     )
-    if change in (Change.REBUILT, Change.RECREATED) and request.follows_rebuilds and not facts.has_other_writers:
+    if change in (Change.REBUILT, Change.RECREATED) and request.is_from_replicate and not facts.has_other_writers:
         is_reusable = reseeding.has_reusable_records(observed) and _copies_accept_edits(observed)
         facts = replace(facts, has_same_definition=_has_same_definition(observed), has_reusable_records=is_reusable)
     return facts, rebuilt_at
@@ -195,7 +195,7 @@ def _rebuilt_at(observed: Observation, finding: Finding) -> int | None:
     Return None if there is no such change, or if the caller is not `replicate`.
     """
     table = observed.table
-    if not (table and observed.state and observed.request.follows_rebuilds):
+    if not (table and observed.state and observed.request.is_from_replicate):
         return None
     if finding.rebuild:
         return finding.rebuild.micros

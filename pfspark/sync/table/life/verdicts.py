@@ -49,9 +49,9 @@ def entry_of_table(observed: Observation) -> Relation:
     table, state = observed.table, observed.state
     assert state is not None
     if table is None:
-        return single_entry(observed, Wait.PULL, f"table {state.step}", "the whole table")
+        return single_entry(observed, Wait.SEND, f"table {state.step}", "the whole table")
     changes = (each.commit.version for each in table.history.commits if each.changes_rows)
-    return single_entry(observed, Wait.PULL, f"rebuild {state.step} {table.detail.id} {next(changes, 0)}", "the rebuilt table")
+    return single_entry(observed, Wait.SEND, f"rebuild {state.step} {table.detail.id} {next(changes, 0)}", "the rebuilt table")
 
 
 def single_entry(observed: Observation, direction: Wait, id: str, name: str) -> Relation:

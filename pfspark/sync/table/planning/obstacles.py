@@ -27,11 +27,11 @@ def find_obstacle(observed: Observation, situation: Situation) -> Notice | None:
     """
     request, options, commands = observed.request, observed.request.options, observed.request.commands
     # The table has no checkpoint to continue from, so it needs all rows of the last reseed (`is_seeded`).
-    is_joining = observed.state is None and situation is not Situation.RESEED
+    is_joining = observed.state is None and situation is not Situation.FULL_COPY
     if is_joining and (generation := observed.listing.generation) and not observed.listing.is_seeded:
         cause = f"site {generations.store_of(generation.founder)} has replaced the table, and its rows have not all arrived"
         return f"{cause}. Nothing was changed. {keep_replicating(commands)}", 1
-    if observed.action is Action.REPLACE and not (options.pushes and options.delete):
+    if observed.action is Action.REPLACE and not (options.receives and options.delete):
         cause = "another site has replaced the table, but this call does not receive deletions. Nothing was changed"
         return (
             f"{cause}. To replace the rows and columns of this table too, {commands.receiving(delete=True).repeat()}",
@@ -39,14 +39,14 @@ def find_obstacle(observed: Observation, situation: Situation) -> Notice | None:
         )
     if observed.action is Action.REFILL and (notice := _incomplete_folder(observed)):
         return notice
-    if situation in (Situation.RESEED, Situation.REPLACEMENT):
+    if situation in (Situation.FULL_COPY, Situation.REPLACEMENT):
         return None
     if observed.table is None:
         if observed.records.states:
             open_table(request.store.tables.spark, request.name)  # this fails if a view has taken the table's name
         if observed.progress.abandoned is None:  # otherwise the files are those of an interrupted creation
             request.name.require_no_files(request.store.tables.spark)
-        if not options.pushes:
+        if not options.receives:
             error = RefusedError if options.watch else UsageError
             remedy = f"To create it with the replicated rows, {commands.receiving().repeat()}"
             raise error(f"Table {request.name.shown} does not exist. Check its name. {remedy}.")

@@ -41,9 +41,9 @@ class Columns:
         key: The names of the key columns.
         schema: The portable schema that holds the values of both.
         are_new_to_folder: Whether the table has columns or types that the folder lacks.
-        missing: The changes that a push makes to the table's schema.
-        preparations: The statements that a push runs before these changes, because the sync has created the table.
-        prerequisites: What a user must run before the push can go on.
+        missing: The changes that the table's schema needs before rows are written.
+        preparations: The statements that the pass runs before these changes, because the sync has created the table.
+        prerequisites: What a user must run before rows can be written.
     """
 
     key: tuple[str, ...]
@@ -85,9 +85,9 @@ class Plan:
     arrivals: Arrivals
 
     @property
-    def pushes(self) -> bool:
+    def may_write(self) -> bool:
         """Whether the pass may write the table: the options allow it, and no schema change must first be made by a user."""
-        return self.observed.request.options.pushes and not self.columns.prerequisites
+        return self.observed.request.options.receives and not self.columns.prerequisites
 
     @property
     def only_appends(self) -> bool:
@@ -101,7 +101,7 @@ class Plan:
         A routine pass needs them only if it may write the table. Any other, such as a first pass, also needs them to recognize
         the rows that both sides already have.
         """
-        return self.pushes or self.situation is not Situation.ROUTINE
+        return self.may_write or self.situation is not Situation.ROUTINE
 
     @property
     def incoming(self) -> list[Manifest]:
@@ -122,7 +122,7 @@ class Plan:
         It must if it may send at all, and has new columns to announce, lost versions to send again or a generation to start.
         """
         has_news = self.columns.are_new_to_folder or self.situation is Situation.RESEND or self.starts_generation
-        return self.observed.request.options.pulls and has_news
+        return self.observed.request.options.sends and has_news
 
     @property
     def starts_generation(self) -> bool:
@@ -160,7 +160,7 @@ class Plan:
             return None
         has_announced = any(each.layout for each in self.writer.change_sets)
         if not has_announced and (self.starts_generation or len(observed.listing.sets) == len(self.writer.change_sets)):
-            return read_layout(observed.table) if observed.request.options.pulls else None
+            return read_layout(observed.table) if observed.request.options.sends else None
         announced = layout_source.last_own_announcement(observed, self.writer)
         if not (announced and (self.situation is Situation.RESEND or layout_source.may_have_unsent_layout(observed))):
             return None
@@ -169,12 +169,12 @@ class Plan:
     @property
     def new_layout(self) -> Layout | None:
         """The layout that this pass sends to the other sites, or None if none is due."""
-        return self.unsent_layout if self.observed.request.options.pulls else None
+        return self.unsent_layout if self.observed.request.options.sends else None
 
     @cached_property
     def layout_to_follow(self) -> Layout | None:
         """The source's layout, if the pass may write the table, and that may have yet to follow it."""
-        return layout_source.layout_to_follow(self.observed, self.writer) if self.pushes else None
+        return layout_source.layout_to_follow(self.observed, self.writer) if self.may_write else None
 
     @cached_property
     def is_copy(self) -> bool | None:
@@ -198,7 +198,7 @@ class Plan:
     @property
     def obsolete_sets(self) -> list[Manifest]:
         """The change sets that a reseed has superseded, and that this pass deletes from the folder. Empty unless it may send."""
-        return rewriting.obsolete_sets(self.observed.listing, self.writer.label) if self.observed.request.options.pulls else []
+        return rewriting.obsolete_sets(self.observed.listing, self.writer.label) if self.observed.request.options.sends else []
 
     @property
     def options_digest(self) -> str:
@@ -208,7 +208,7 @@ class Plan:
         """
         options, table = self.observed.request.options, self.observed.table
         only_inserts = self.only_appends or bool(table and table.is_append_only)
-        return digest(options.pulls, self.pushes, options.delete, options.max_delete, options.reset, only_inserts)
+        return digest(options.sends, self.may_write, options.delete, options.max_delete, options.reset, only_inserts)
 
 
 def make_plan(observed: Observation, classified: Classification) -> Plan:
@@ -229,10 +229,10 @@ def has_work(plan: Plan, holds: Holds) -> bool:
     been replaced in the folder.
     """
     observed, state = plan.observed, plan.observed.state
-    if not (observed.listing.complete or (observed.request.options.pulls and observed.table)):
+    if not (observed.listing.complete or (observed.request.options.sends and observed.table)):
         return False
     if plan.situation is Situation.REPLACEMENT:
-        return plan.pushes
+        return plan.may_write
     if state is None or plan.situation is not Situation.ROUTINE or observed.request.is_full or observed.progress.abandoned:
         return True
     # A state that is behind commits of other kinds would cost each later pass more statements.
@@ -241,7 +241,7 @@ def has_work(plan: Plan, holds: Holds) -> bool:
     has_table_changed = observed.user_commits or not (is_as_recorded and has_few_commits and observed.shows_all_edits)
     # `searched_sets` is the digest of the folder in which the last pass failed to find the values of some rows, if it did.
     has_folder_changed = plan.incoming or plan.obsolete_sets or state.searched_sets not in ("", observed.listing.digest)
-    has_definition_changed = plan.must_announce or (plan.pushes and plan.columns.missing) or _is_layout_due(plan, state)
+    has_definition_changed = plan.must_announce or (plan.may_write and plan.columns.missing) or _is_layout_due(plan, state)
     may_release_keys = any(state.tally.waiting.values()) and state.options != plan.options_digest
     holds_whole_table = any(each.subject for each in holds.current.values())  # such a hold is obsolete if there is a plan
     have_holds_changed = (
@@ -257,7 +257,7 @@ def has_work(plan: Plan, holds: Holds) -> bool:
 def _is_layout_due(plan: Plan, state: State) -> bool:
     """Return whether an earlier pass has left a layout to announce or to follow. What the table has refused is not due again."""
     observed = plan.observed
-    may_announce = observed.request.options.pulls and layout_source.last_own_announcement(observed, plan.writer)
+    may_announce = observed.request.options.sends and layout_source.last_own_announcement(observed, plan.writer)
     return bool((state.has_unsent_layout and may_announce) or (plan.layout_to_follow and not state.layout_notices))
 
 
@@ -269,8 +269,7 @@ def _is_announcement_stale(observed: Observation) -> bool:
     """
     options, state = observed.request.options, observed.state
     is_announced = observed.announced_deletions is not None and observed.announced_deletions.count > 0
-    # `Wait.PULL in state.held` means that outgoing deletions are still held.
-    return is_announced and options.pulls and options.delete and not (state and Wait.PULL in state.held)
+    return is_announced and options.sends and options.delete and not (state and Wait.SEND in state.held)
 
 
 def _combine_columns(observed: Observation, situation: Situation) -> Columns:
@@ -285,7 +284,7 @@ def _combine_columns(observed: Observation, situation: Situation) -> Columns:
     schema = of_folder = listing.schema(listing.complete)
     if table:
         schema = refusals.combined_schema(request, of_folder, table, key, is_new=situation is Situation.FIRST)
-    if not (observed.written_table and request.options.pushes):
+    if not (observed.written_table and request.options.receives):
         return Columns(key, schema, are_new_to_folder=schema != of_folder)
     missing = [*columns.differences(table.schema, schema)] if table else []
     features = [*schema_changes.feature_prerequisites(observed.written_table, schema)]

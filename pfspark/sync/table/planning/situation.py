@@ -66,12 +66,12 @@ def classify(observed: Observation) -> Classification:
     """
     writer, unrecorded_write = _writer(observed), _unrecorded_write(observed)
     if observed.action is Action.RESEED:
-        situation = Situation.RESEED
+        situation = Situation.FULL_COPY
     elif observed.outdated_table:
         situation = Situation.REPLACEMENT
     elif observed.request.options.reset:
         situation = Situation.RESET
-    elif observed.request.options.pulls and writer.previous < writer.floor:
+    elif observed.request.options.sends and writer.previous < writer.floor:
         # The folder has lost some of the versions that this table has sent.
         situation = Situation.RESEND
     elif unrecorded_write or _are_records_outdated(observed, writer):

@@ -10,9 +10,9 @@ import json
 import time
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
-from typing import Any, Self
+from typing import Annotated, Any, Self
 
-from pydantic import TypeAdapter
+from pydantic import Field, TypeAdapter
 from pyspark.sql.types import StructType
 
 from pfspark.rules.row_decisions import Wait
@@ -28,7 +28,7 @@ from pfspark.sync.table.rows import columns
 from pfspark.sync.table.rows.checksums import Checksum
 from pfspark.sync.table.state.bases import Base
 
-BASE_RECORDS = 50_000
+UNMERGED_RECORDS = 50_000
 """If one step writes at least this many records, later merges leave them alone."""
 _WRITER_BESIDE_BASE = "writer_beside_base"
 _OVERWRITTEN_AT = "overwritten_at"
@@ -42,7 +42,7 @@ class Tally:
     Attributes:
         rows: The keys whose record has a `hash`.
         stored: The records, including superseded ones.
-        writes: The passes that have written records since the `State.base_step`.
+        writes: The passes that have written records since the `State.merged_after`.
         recent: The records that these have written.
         unchecked: The versions that have arrived or were sent since a pass last looked for superseded ones.
         waiting_rows: The waiting keys whose record has a `hash`.
@@ -285,7 +285,7 @@ class State(TablePosition, FolderPosition, PassSummary):
     Attributes:
         step: The number under which the pass has appended its records.
         first_step: The step from which records count.
-        base_step: The step after which records are merged.
+        merged_after: The step after which records are merged.
         is_intended: Whether the pass was about to write the table.
         intention: That write, unless a release that did not check its writes has left the state.
         confirms: The step of the intended state that this one confirms. It counts only while that step's rows exist.
@@ -295,7 +295,7 @@ class State(TablePosition, FolderPosition, PassSummary):
 
     step: int = 0
     first_step: int = 0
-    base_step: int = 0
+    merged_after: Annotated[int, Field(alias="base_step")] = 0
     is_intended: bool = False
     intention: Intention | None = None
     confirms: int | None = None
@@ -321,20 +321,20 @@ class State(TablePosition, FolderPosition, PassSummary):
         A release that knows no `base` would find no records, and send every row again. It requires the field `writer`, so a state
         with a base stores that under another name, and such a release fails before it has changed anything.
         """
-        fields = _STORED.dump_python(self, mode="json")
+        fields = _STORED.dump_python(self, mode="json", by_alias=True)
         fields[_OVERWRITTEN_AT] = self.unsent_rebuild and self.unsent_rebuild.micros
         if self.base:
             fields[_WRITER_BESIDE_BASE] = fields.pop("writer")
         return json.dumps(fields, separators=(",", ":"))
 
-    def with_only(self, records: int, tally: Tally, base_step: int) -> State:
-        """Return this state with the counts for a step that has merged all records after `base_step` into this many `records`.
+    def with_only(self, records: int, tally: Tally, merged_after: int) -> State:
+        """Return this state with the counts for a step that has merged all records after `merged_after` into this many `records`.
 
-        If they are many, or the step has a new base, `base_step` advances to this step, so that later merges leave them alone.
+        If they are many, or the step has a new base, `merged_after` advances to this step, so that later merges leave them alone.
         """
-        is_base = records >= BASE_RECORDS or (self.base is not None and self.base.step == self.step)
+        is_base = records >= UNMERGED_RECORDS or (self.base is not None and self.base.step == self.step)
         tally = replace(tally, writes=0 if is_base else 1, recent=0 if is_base else records)
-        return replace(self, base_step=self.step if is_base else base_step, tally=tally)
+        return replace(self, merged_after=self.step if is_base else merged_after, tally=tally)
 
     def intending(self, intention: Intention, marker: str) -> State:
         """Return the state to store before a write to the table, which will carry the `marker`."""
@@ -386,15 +386,15 @@ class State(TablePosition, FolderPosition, PassSummary):
         return rewritten.with_only(self.tally.keys, replace(self.tally, stored=self.tally.keys), following.step - 1)
 
     def with_recent_records_merged(self, records: int) -> State:
-        """Return the state that follows a copy of the current `records` after the `base_step`."""
+        """Return the state that follows a copy of the current `records` after the `merged_after`."""
         tally = replace(self.tally, stored=self.tally.stored - self.tally.recent + records)
-        return self._next().with_only(records, tally, self.base_step)
+        return self._next().with_only(records, tally, self.merged_after)
 
     def retired(self, drop: Generation, *, incarnation: int, after_step: int) -> State:
         """Return a state without records that only identifies this table, whose replication has ended with a `drop`."""
         step = next_step(after_step)
         return State(
-            step=step, first_step=step, base_step=step - 1, generation=drop, writer=self.writer, incarnation=incarnation,
+            step=step, first_step=step, merged_after=step - 1, generation=drop, writer=self.writer, incarnation=incarnation,
             key=self.key, columns=self.columns, table_id=self.table_id, commit=self.commit, stamp=self.stamp,
         )  # fmt: skip
 

@@ -4,7 +4,7 @@ A pass appends its records together with its state, in one commit. If it also wr
 intended. The commit in the user's table then decides whether the records count: it carries the state's `marker`.
 
 The state is one JSON row. It is stored like the records, under the pair and the pass's step. A key's latest record is *current*,
-and supersedes its others. The `base_step`, up to which the periodic merging of records leaves them alone, is unrelated to a base.
+and supersedes its others.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ from pfspark.sync.table.delta.write_errors import TableChangedError
 from pfspark.sync.table.rows.key_filter import ALL_KEYS, KeyFilter
 from pfspark.sync.table.rows.sizing import is_bulk, listed, materialized
 from pfspark.sync.table.state import bases
-from pfspark.sync.table.state.pass_state import BASE_RECORDS, State
+from pfspark.sync.table.state.pass_state import UNMERGED_RECORDS, State
 
 MIN_SUPERSEDED = 1_000
 """All records are rewritten once most of them, and at least this many, are superseded."""
@@ -177,7 +177,7 @@ class Records:
         """
         tally, last = state.tally, self.states[0] if self.states else state
         # The releases that did not sort their records did not count `table_rows` either.
-        are_unsorted = last.tally.table_rows is None and last.first_step == state.first_step and tally.keys > BASE_RECORDS
+        are_unsorted = last.tally.table_rows is None and last.first_step == state.first_step and tally.keys > UNMERGED_RECORDS
         is_base_spent = state.base is not None and state.base.is_spent
         rewrites_all = are_unsorted or is_base_spent or tally.stored - tally.keys > max(tally.keys, MIN_SUPERSEDED)
         is_new_start = self.oldest_step is not None and self.oldest_step < state.first_step
@@ -186,7 +186,7 @@ class Records:
         if rewrites_all or is_new_start:
             self._delete(f"step < {current._rewrite(state).first_step if rewrites_all else state.first_step}")
         else:
-            self._delete(f"step > {state.base_step} AND step < {current._merge_recent(state).step}")
+            self._delete(f"step > {state.merged_after} AND step < {current._merge_recent(state).step}")
 
     def release_base(self) -> None:
         """Store the records that the last state's base implies, and delete all earlier ones, so that none needs its batches."""
@@ -200,8 +200,8 @@ class Records:
         return rewritten
 
     def _merge_recent(self, state: State) -> State:
-        """Append a copy of the current records that follow the `base_step`, and return the state that has it."""
-        recent = self.stored_in(state).where(lambda column: column("step") > state.base_step).fetched()
+        """Append a copy of the current records that follow the `merged_after`, and return the state that has it."""
+        recent = self.stored_in(state).where(lambda column: column("step") > state.merged_after).fetched()
         merged = self.evaluator.run(row_decisions.current_records(recent.node))
         following = state.with_recent_records_merged(merged.estimated_rows)
         self.append(following, merged)
