@@ -1,4 +1,4 @@
-"""The sweep of one table's folder: prune its batches, delete its earlier generations, and release a base that is in the way."""
+"""The sweep of one table's folder: prune its batches, delete its earlier generations, and free those that records need."""
 
 from __future__ import annotations
 
@@ -76,12 +76,12 @@ def sweep_folder(sweep: FolderSweep) -> tuple[SweptTable | None, bool]:
     """Sweep a folder. Return what the next sweep must know, if anything, and whether any edit was submitted."""
     listing, last = sweep.listing, sweep.last
     if not (sweep.limit or _is_mostly_superseded(sweep)):
-        _release_bases(sweep, ())
+        _free_batches(sweep, ())
         return None, False
     content = digest([(each.manifest.id, each.is_complete) for each in listing.all_sets])
     outcomes = [_prune(sweep), _delete_generations(sweep)] if content != last.listing or last.awaited else []
     removed, awaited = [each for one in outcomes for each in one.removed], [each for one in outcomes for each in one.awaited]
-    _release_bases(sweep, [*removed, *awaited])
+    _free_batches(sweep, [*removed, *awaited])
     deleted, removals = digest(listing.settled) if listing.settled else "", last.removals
     if sweep.limit and (removed or deleted != last.deleted):
         since, round = min([last.at, *last.awaited.values()]), sweep.store.runner.last_snapshot().row.round
@@ -132,22 +132,21 @@ def _delete_generations(sweep: FolderSweep) -> _Outcome:
     return _Outcome(obsolete, [each for each in earlier if each not in obsolete])
 
 
-def _release_bases(sweep: FolderSweep, leaving: Sequence[Manifest]) -> None:
-    """Store the records of each base that the folder no longer has, or that is among the change sets which are `leaving`.
+def _free_batches(sweep: FolderSweep, leaving: Sequence[Manifest]) -> None:
+    """Store the records that are derived from a change set which the folder no longer has, or which is `leaving`.
 
-    The records would otherwise keep its batches in the lake until the table's next pass, which an excluded table never gets.
+    They would otherwise keep its batches in the lake until the table's next pass, which an excluded table never gets.
     """
     staying = [each for each in sweep.listing.complete if each not in leaving]
     for records, table in sweep.copies:
-        bases = [each.base for each in records.unsettled_states if each.base]
         has_leftovers = bool(records.states) and (records.oldest_step or 0) < records.unsettled_states[-1].first_step
-        if all(any(map(base.is_described_by, staying)) for base in bases) and not has_leftovers:
+        if all(each.needs_only(staying) for each in records.unsettled_states) and not has_leftovers:
             continue
         with locked_if_local(records.tables, table) if table else nullcontext(True) as is_free:
             if not is_free or records.states[0].is_intended or records.is_outdated():
                 raise UnresolvedError("A sync of it is running, or was interrupted.", _complete_pass)
             sweep.renew()
-            records.release_base()
+            records.store_implied()
 
 
 def _complete_pass(commands: Commands) -> str:

@@ -26,7 +26,7 @@ from pfspark.sync.store import Site, TableFolder
 from pfspark.sync.table.change_sets import generations
 from pfspark.sync.table.change_sets.listing import Folder, Listing, Position, read_contents
 from pfspark.sync.table.remedies import Commands, as_problem, completing_errors
-from pfspark.sync.table.state.records import pairs_with_base, read_all_records
+from pfspark.sync.table.state.records import pairs_needing_batches, read_all_records
 from pfspark.sync.table.table_sync import reporting_failures
 
 logger = logging.getLogger(__name__)
@@ -77,7 +77,7 @@ class Sweeper:
                 try:
                     with completing_errors(shown, self._commands_for(name)), reporting_failures(subject):
                         listing = contents.listing(folder)
-                        of_folder = [*copies[folder.id], *(each for each in forgotten if _is_based_on(each, listing))]
+                        of_folder = [*copies[folder.id], *(each for each in forgotten if _needs_folder(each, listing))]
                         swept, is_changed = sweep_folder(FolderSweep(store, listing, of_folder, limit, earlier, now, self.renew))
                 except OtherWriterError:
                     raise
@@ -103,9 +103,9 @@ class Sweeper:
         return copies
 
     def _forgotten_copies(self) -> list[Copy]:
-        """Return the records with a base that `syncs forget` has left behind."""
+        """Return the records that `syncs forget` has left behind, and that keep batches in the lake."""
         tables = self.site.tables
-        pairs = pairs_with_base(tables, self._evaluator())
+        pairs = pairs_needing_batches(tables, self._evaluator())
         pairs -= {each.table.pair for each in sync_health.read(tables.recent_snapshot()) if each.table} if pairs else set()
         return [Copy(each, None) for each in read_all_records(tables, self._evaluator(), [*pairs]).values()] if pairs else []
 
@@ -138,13 +138,11 @@ def _position(folder: Folder, copies: Sequence[Copy]) -> Position:
     return next((state.position_in(folder) for each in copies for state in each.records.states[:1]), Position(folder))
 
 
-def _is_based_on(copy: Copy, listing: Listing) -> bool:
-    """Return whether records are those of a listing's store, and have a base that was sent to its folder."""
+def _needs_folder(copy: Copy, listing: Listing) -> bool:
+    """Return whether records are those of a listing's store, and are derived from a change set that was sent to its folder."""
     writers = {*(each.manifest.writer for each in listing.all_sets), *(listing.generation.seen if listing.generation else ())}
-    return any(
-        each.base and each.base.writer in writers and generations.store_of(each.writer) == listing.folder.store
-        for each in copy.records.states[:1]
-    )
+    stores = [generations.store_of(each.writer) for each in copy.records.states[:1]]
+    return listing.folder.store in stores and copy.records.need_any_of(writers)
 
 
 def _next_sweep(tables: Collection[SweptTable], limit: timedelta | None, now: datetime) -> datetime:

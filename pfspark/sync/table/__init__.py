@@ -47,7 +47,7 @@ Between passes:
 - A pass stores its records and its state as *intended* before it writes the table, and *confirms* them afterwards. They *count*
   only if the write has committed.
 - A *marker* is the unique text in each commit of a pass, by which the sync finds its own commits in the table's history.
-- A *base* is a large first copy, whose batches stand in for the records of its keys.
+- A *base* is a large first copy, whose batches stand in for the records of its keys. Only `state` knows of it.
 
 The three repairs:
 

@@ -15,8 +15,7 @@ from pfspark.sync.table.comparing.deletion_limit import Held
 from pfspark.sync.table.life.observation import Observation, Rebuild
 from pfspark.sync.table.notices import Notice
 from pfspark.sync.table.planning.plan import Plan
-from pfspark.sync.table.state.bases import Base
-from pfspark.sync.table.state.pass_state import UNMERGED_RECORDS, State, Tally, UnsentRebuild, next_step
+from pfspark.sync.table.state.pass_state import State, Tally, UnsentRebuild, next_step
 
 
 def next_state(plan: Plan, decisions: Decisions, held: Held, notices: Sequence[Notice]) -> State:
@@ -30,12 +29,8 @@ def next_state(plan: Plan, decisions: Decisions, held: Held, notices: Sequence[N
     earlier = [each for each in (last, observed.former_state) if each]
     sends_deletions = observed.request.options.allowed_to_send is Allowed.ROWS_AND_DELETIONS
     tally = _tally(decisions, _conflicts_before(observed))
-    step = next_step(max((each.step for each in observed.records.states), default=0))
     state = State(
-        step=step,
-        first_step=last.first_step if last else step,
-        merged_after=last.merged_after if last else step - 1,
-        base=_base(decisions, plan.writer.number, step),
+        step=next_step(max((each.step for each in observed.records.states), default=0)),
         tally=tally,
         detail=table.detail if table else None,
         table_id=table.detail.id if table else None,
@@ -71,27 +66,13 @@ def next_state(plan: Plan, decisions: Decisions, held: Held, notices: Sequence[N
     )
     if plan.alteration:
         state = state.about_to_alter(plan.alteration.inherited, plan.alteration.changes)
-    # Many records written at once, or those of a large first copy, are left out of later merges of the stored records.
-    is_base = totals.updated_records >= UNMERGED_RECORDS or decisions.shared
-    return state.with_only(totals.updated_records, state.tally, state.merged_after) if is_base else state
-
-
-def _base(decisions: Decisions, number: int, step: int) -> Base | None:
-    """Return a new base if this pass sends or receives a large first copy, and otherwise the existing base, if any.
-
-    The base names the change set of that copy, so that later passes can derive records from it. `number` is that of the change
-    set which this pass sends, and `step` that of the new state.
-    """
-    subject, table = decisions.subject, decisions.subject.table
+    state = state.continuing(decisions.inputs.state, totals.updated_records)
     # Only in a large first copy do all rows share one version.
     if decisions.shared is None:
-        return decisions.inputs.base
+        return state
     if received := decisions.inputs.reader.first_copy:
-        writer, number, schema = received.writer, received.number, received.columns
-    else:
-        assert table is not None
-        writer, schema = subject.writer, table.schema.jsonValue()
-    return Base(step=step, writer=writer, number=number, version=decisions.shared, columns=schema, key=subject.key)
+        return state.with_first_copy(received.writer, received.number, decisions.shared, received.columns)
+    return state.with_first_copy(plan.writer.label, plan.writer.number, decisions.shared, state.columns)
 
 
 def _inherited(plan: Plan) -> dict[str, str] | None:

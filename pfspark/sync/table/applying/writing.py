@@ -29,7 +29,6 @@ from pfspark.sync.table.rows import columns
 from pfspark.sync.table.rows.checksums import Checksum
 from pfspark.sync.table.rows.key_filter import ALL_KEYS, KeyFilter
 from pfspark.sync.table.rows.packed_rows import PackedRows
-from pfspark.sync.table.state.bases import Base
 from pfspark.sync.table.state.pass_state import Intention, State
 from pfspark.sync.table.state.records import Records
 
@@ -259,15 +258,15 @@ def _append_records(records: Records, store: Store, decisions: Decisions, state:
     A large first copy stores the list of its batches instead, from which the record of each key can be derived.
     """
     # `shared` is set only in a large first copy.
-    if decisions.shared and state.base:
-        records.append(state, batches=_batches_of_base(store, decisions.inputs.reader, state.base))
+    if decisions.shared:
+        records.append(state, batches=_batches_of_first_copy(store, decisions.inputs.reader, state))
     elif decisions.totals.updated_records == decisions.totals.keys:
         records.append(state, decisions.rows)
     else:
         records.append(state, decisions.rows.where(lambda column: column("is_updated")))
 
 
-def _batches_of_base(store: Store, reader: BatchReader, base: Base) -> dict[str, Digest]:
+def _batches_of_first_copy(store: Store, reader: BatchReader, state: State) -> dict[str, Digest]:
     """Return the batches that hold the rows of a large first copy, by ID, each with its row count and checksum.
 
     If the copy was received, the `reader` has them. If this pass has just sent it, the folder is listed again to find them. Raise
@@ -277,6 +276,6 @@ def _batches_of_base(store: Store, reader: BatchReader, base: Base) -> dict[str,
         return digests_of(reader.listing, reader.batches)
     lookup = store.current()
     listing = list_change_sets(lookup, Position(open_folder(lookup, store.org, store.name, store.root, store.root_path)))
-    if not (sent := [each for each in listing.complete if base.is_described_by(each)]):  # a reseed has come between
+    if not (sent := [each for each in listing.complete if state.needs_only([each])]):  # a reseed has come between
         raise TableChangedError
     return digests_of(listing, listing.batches_of(sent[:1]))

@@ -130,7 +130,7 @@ def decide(subject: Subject, inputs: Inputs, mode: Mode) -> Decisions:
     """Decide what to send, write and record for each key of the `inputs`, as far as the `mode` allows."""
     evaluator, mode = subject.evaluator, replace(mode, shape=_shape(inputs))
     # Any shape other than GENERAL means that there are no records, and that only one side has rows.
-    is_first_copy = mode.shape is not Shape.GENERAL and not subject.tally.keys  # the records can have only one base
+    is_first_copy = mode.shape is not Shape.GENERAL and not subject.tally.keys  # the records can be derived from only one
     if is_first_copy and (alike := _decide_alike(subject, inputs, mode)):
         return alike
     decided = _decision_graph(inputs, mode)

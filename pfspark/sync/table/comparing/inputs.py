@@ -28,8 +28,7 @@ from pfspark.sync.table.rows.bounds import Bounds
 from pfspark.sync.table.rows.key_filter import ALL_KEYS, KeyFilter, key_filter
 from pfspark.sync.table.rows.packed_rows import PackedRows
 from pfspark.sync.table.rows.sizing import is_bulk, lazy, materialized, planned, reusable
-from pfspark.sync.table.state import bases
-from pfspark.sync.table.state.bases import Base
+from pfspark.sync.table.state.pass_state import State
 
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
@@ -48,7 +47,7 @@ class Inputs:
         packed: The table's rows in scope with their values, unless all rows are compared or there are none.
         multiset: All rows of a table without a key, if they are compared.
         has_synchronized_rows: Whether a pass is missing from the records, and the rows just after it could be read.
-        base: The base, if any, with its count of expensive reads updated for this pass.
+        state: The last state, with what reading its records has cost.
         removed: For a table without a key, ranges of column values that include every deleted row, or None if unknown.
     """
 
@@ -62,7 +61,7 @@ class Inputs:
     incoming: Relation
     records: Relation
     has_synchronized_rows: bool
-    base: Base | None
+    state: State | None
     removed: Sequence[Bounds] | None
     targets: Relation = Relation.empty(struct(TARGETS))
     approved: Relation = Relation.empty(struct("key string"))
@@ -81,7 +80,7 @@ def read_inputs(plan: Plan, scope: Scope) -> Inputs:
     observed, evaluator, table = plan.observed, plan.observed.lookup.evaluator, plan.observed.table
     reader, settings = open_batches(observed.listing, plan.incoming, plan.columns.schema), _settings(plan)
     scope, packed, removed = _with_rows_without_key(plan, scope, settings)
-    stored, versions, keys = observed.records.stored_in(observed.state), reader.versions(), ALL_KEYS
+    versions, keys = reader.versions(), ALL_KEYS
     # Whether the table's history, or its own change sets, show that it has had versions which the records lack.
     has_proof = plan.unrecorded_write is not None or any(each.writer == plan.writer.label for each in plan.incoming)
     narrows = observed.tally.keys > 0 and not scope.is_full
@@ -89,13 +88,13 @@ def read_inputs(plan: Plan, scope: Scope) -> Inputs:
     if narrows:
         keys = _key_filter(plan, scope.changed, versions, removed)
         wanted = scope.changed.estimated_rows + versions.estimated_rows
-        known, base = _with_base(plan, keys.of_records(stored), keys, wanted)
+        known, state = observed.records.look_up(observed.state, keys, wanted, observed.listing.complete)
         records = observed.records.current(known, scope.changed, versions)
         if (unsent := _with_unsent_edits(plan, scope, records)) is None:
             return read_inputs(plan, Scope(Relation.empty(struct(CHANGED)), is_full=True))
         scope = unsent
     else:
-        known, base = _with_base(plan, stored, keys, observed.tally.keys)
+        known, state = observed.records.look_up(observed.state, keys, observed.tally.keys, observed.listing.complete)
         records = evaluator.run_or_plan(row_decisions.current_records(known.node))
     synchronized = _rows_after_unrecorded_pass(plan, versions, records)
     if has_proof:
@@ -121,7 +120,7 @@ def read_inputs(plan: Plan, scope: Scope) -> Inputs:
         keyed = multiset.keyed_hashes(instances, versions.node, pairs=_may_have_unrecorded_rows(plan, synchronized))
         rows = reusable(evaluator, planned(evaluator, keyed, max(table.estimated_rows, observed.tally.keys)))
     return Inputs(
-        scope, reader, keys, packed, multiset, settings, rows, incoming, records, synchronized is not None, base, removed
+        scope, reader, keys, packed, multiset, settings, rows, incoming, records, synchronized is not None, state, removed
     )
 
 
@@ -164,26 +163,6 @@ def _key_filter(plan: Plan, changed: Relation, versions: Relation, removed: Sequ
     if any(each is None for each in of_writers):
         return keys
     return keys.within([bounds for each in of_writers for bounds in each or ()], plan.columns.schema)
-
-
-def _with_base(plan: Plan, stored: Relation, keys: KeyFilter, count: int) -> tuple[Relation, Base | None]:
-    """Return the `stored` records plus those derived from the base, and the updated base for the next checkpoint.
-
-    The keys of a large first copy have no stored record until they change, so their records are derived from the batches of that
-    copy. Only the batches that the filter `keys` may match are read. `count` is about how many keys are wanted. Without a base,
-    return `stored` and None.
-
-    The base counts the passes that had to read most of its batches, so that its records can be stored once deriving them costs
-    too much. The returned base has that count updated for this pass.
-    """
-    records, state = plan.observed.records, plan.observed.state
-    if state is None or state.base is None:
-        return stored, None
-    # An empty list of bounds matches no batch, whereas None matches all.
-    batches = records.base_batches(state) if count and keys.bounds != [] else {}
-    read = bases.batches_within(batches, keys.bounds)
-    base = state.base.after_pass(listed=plan.observed.listing.complete, keys=count, read=len(read), batches=len(batches))
-    return records.with_implied(stored, state, read, keys), base
 
 
 def _with_unsent_edits(plan: Plan, scope: Scope, records: Relation) -> Scope | None:

@@ -25,7 +25,6 @@ from pfspark.sync.table.rows.bounds import Bounds
 from pfspark.sync.table.rows.packed_rows import PackedRows
 from pfspark.sync.table.rows.row_identity import RowIdentity
 from pfspark.sync.table.rows.sizing import for_join, lazy, materialized
-from pfspark.sync.table.state import bases
 
 
 @dataclass(frozen=True)
@@ -62,9 +61,7 @@ def recount(plan: Plan, table: UserTable, inserted: Relation, removed: Relation)
     packed = pack_appended(
         evaluator, table, Relation(lambda _spark: rows, estimated_rows=count), plan.new_keys, rows_read=table.estimated_rows
     )
-    # Find the records that equal a removed row. Those of a large first copy are not stored, but derived from its batches.
-    records, batches = observed.records, observed.records.base_batches(observed.state)
-    known = records.with_implied(records.stored_in(observed.state), observed.state, bases.batches_within(batches, bounds))
+    known = observed.records.of_state(observed.state, within=bounds)
     equal = evaluator.matching(known.select(struct("key string, hash bigint")), hashes)
     return Recount(
         bounds, packed, materialized(evaluator, row_instances.as_recounted(packed.hashes(), records=equal.node), count)

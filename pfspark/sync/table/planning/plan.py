@@ -247,10 +247,10 @@ def has_work(plan: Plan, holds: Holds) -> bool:
     have_holds_changed = (
         holds.request or holds_whole_table or {*state.held} != {*holds.current} or _is_announcement_stale(observed)
     )
-    # The records keep the batches of their base in the lake, with any rows that users have deleted since.
-    is_base_replaced = state.base and not any(map(state.base.is_described_by, observed.listing.complete))
+    # The records keep the batches that they need in the lake, with any rows that users have deleted since.
+    keeps_batches = not state.needs_only(observed.listing.complete)
     return any(
-        (has_table_changed, has_folder_changed, has_definition_changed, may_release_keys, have_holds_changed, is_base_replaced)
+        (has_table_changed, has_folder_changed, has_definition_changed, may_release_keys, have_holds_changed, keeps_batches)
     )
 
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import json
 import time
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Annotated, Any, Self
 
@@ -19,7 +19,7 @@ from pfspark.rules.row_decisions import Wait
 from pfspark.storage.delta import local_files
 from pfspark.sync.table.change_sets.generations import Generation
 from pfspark.sync.table.change_sets.listing import Folder, Position
-from pfspark.sync.table.change_sets.manifests import Manifest
+from pfspark.sync.table.change_sets.manifests import Manifest, SharedVersion
 from pfspark.sync.table.delta.history import Commit
 from pfspark.sync.table.delta.layouts import Layout
 from pfspark.sync.table.delta.user_table import Detail, Known, UserTable
@@ -327,14 +327,35 @@ class State(TablePosition, FolderPosition, PassSummary):
             fields[_WRITER_BESIDE_BASE] = fields.pop("writer")
         return json.dumps(fields, separators=(",", ":"))
 
-    def with_only(self, records: int, tally: Tally, merged_after: int) -> State:
-        """Return this state with the counts for a step that has merged all records after `merged_after` into this many `records`.
+    def continuing(self, last: State | None, records: int) -> State:
+        """Return this new state, in which the records of the `last` one count too. Its pass stores this many `records`."""
+        if last is None:
+            state = replace(self, first_step=self.step, merged_after=self.step - 1)
+        else:
+            state = replace(self, first_step=last.first_step, merged_after=last.merged_after, base=last.base)
+        return state._left_out_of_merges() if records >= UNMERGED_RECORDS else state
 
-        If they are many, or the step has a new base, `merged_after` advances to this step, so that later merges leave them alone.
-        """
-        is_base = records >= UNMERGED_RECORDS or (self.base is not None and self.base.step == self.step)
-        tally = replace(tally, writes=0 if is_base else 1, recent=0 if is_base else records)
-        return replace(self, merged_after=self.step if is_base else merged_after, tally=tally)
+    def with_first_copy(self, writer: str, number: int, version: SharedVersion, schema: dict[str, Any]) -> State:
+        """Return this state of a pass that has sent or received a large first copy, which becomes its base."""
+        base = Base(step=self.step, writer=writer, number=number, version=version, columns=schema, key=self.key)
+        return replace(self, base=base)._left_out_of_merges()
+
+    def with_base(self, base: Base) -> State:
+        """Return this state with the costs that a pass has added to its `base`."""
+        return replace(self, base=base)
+
+    def needs_only(self, change_sets: Iterable[Manifest]) -> bool:
+        """Return whether the records need the batches of no other change set than these."""
+        return self.base is None or any(map(self.base.is_described_by, change_sets))
+
+    def _left_out_of_merges(self) -> State:
+        """Return this state, after which the next merge of records begins. Copying those of its step would cost too much."""
+        return replace(self, merged_after=self.step, tally=replace(self.tally, writes=0, recent=0))
+
+    def _with_merged(self, records: int, *, stored: int) -> State:
+        """Return this state, whose step has merged all records after `merged_after` into this many, which leaves `stored`."""
+        merged = replace(self, tally=replace(self.tally, stored=stored, writes=1, recent=records))
+        return merged._left_out_of_merges() if records >= UNMERGED_RECORDS else merged
 
     def intending(self, intention: Intention, marker: str) -> State:
         """Return the state to store before a write to the table, which will carry the `marker`."""
@@ -382,13 +403,12 @@ class State(TablePosition, FolderPosition, PassSummary):
     def with_records_rewritten(self) -> State:
         """Return the state that follows a copy of all current records. Only that copy counts, and no base stands in for any."""
         following = self._next()
-        rewritten = replace(following, first_step=following.step, base=None)
-        return rewritten.with_only(self.tally.keys, replace(self.tally, stored=self.tally.keys), following.step - 1)
+        rewritten = replace(following, first_step=following.step, merged_after=following.step - 1, base=None)
+        return rewritten._with_merged(self.tally.keys, stored=self.tally.keys)
 
     def with_recent_records_merged(self, records: int) -> State:
         """Return the state that follows a copy of the current `records` after the `merged_after`."""
-        tally = replace(self.tally, stored=self.tally.stored - self.tally.recent + records)
-        return self._next().with_only(records, tally, self.merged_after)
+        return self._next()._with_merged(records, stored=self.tally.stored - self.tally.recent + records)
 
     def retired(self, drop: Generation, *, incarnation: int, after_step: int) -> State:
         """Return a state without records that only identifies this table, whose replication has ended with a `drop`."""

@@ -10,7 +10,7 @@ and supersedes its others.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from typing import Any
@@ -31,7 +31,9 @@ from pfspark.storage.delta.quoting import in_list
 from pfspark.storage.snapshot import Snapshot
 from pfspark.storage.tables import Tables
 from pfspark.sync.table.change_sets.batches import Digest
+from pfspark.sync.table.change_sets.manifests import Manifest
 from pfspark.sync.table.delta.write_errors import TableChangedError
+from pfspark.sync.table.rows.bounds import Bounds
 from pfspark.sync.table.rows.key_filter import ALL_KEYS, KeyFilter
 from pfspark.sync.table.rows.sizing import is_bulk, listed, materialized
 from pfspark.sync.table.state import bases
@@ -76,11 +78,32 @@ class Records:
         """Return whether another process has written a state since these were read."""
         return read_records(self.tables, self.evaluator, self.pair).states[:1] != self.states[:1]
 
-    def of_state(self, state: State | None) -> Relation:
-        """Return all records of a state, including superseded ones and those that its base implies."""
-        return self.with_implied(self.stored_in(state), state, self.base_batches(state))
+    def of_state(self, state: State | None, *, within: Sequence[Bounds] | None = None) -> Relation:
+        """Return all records of a state, including superseded ones. Those of rows that are not `within` bounds may be missing."""
+        return self._with_implied(self.stored_in(state), state, bases.batches_within(self._base_batches(state), within), ALL_KEYS)
 
-    def base_batches(self, state: State | None) -> dict[str, Digest]:
+    def look_up(
+        self, state: State | None, keys: KeyFilter, count: int, listed: Iterable[Manifest]
+    ) -> tuple[Relation, State | None]:
+        """Return the records of about `count` keys that a filter accepts, including superseded ones, and the state to continue.
+
+        That state counts the passes that have read most of its base, so that the implied records are stored once deriving them
+        costs too much. `listed` has the complete change sets of the folder.
+        """
+        stored = keys.of_records(self.stored_in(state))
+        if state is None or state.base is None:
+            return stored, state
+        # An empty list of bounds matches no batch, whereas None matches all.
+        batches = self._base_batches(state) if count and keys.bounds != [] else {}
+        read = bases.batches_within(batches, keys.bounds)
+        base = state.base.after_pass(listed=listed, keys=count, read=len(read), batches=len(batches))
+        return self._with_implied(stored, state, read, keys), state.with_base(base)
+
+    def need_any_of(self, writers: Collection[str]) -> bool:
+        """Return whether the records of the last state are derived from a change set of one of these writers."""
+        return any(each.base and each.base.writer in writers for each in self.states[:1])
+
+    def _base_batches(self, state: State | None) -> dict[str, Digest]:
         """Return the row count, sum of hashes and bounds of each batch of a state's base, by the hash of the batch's body.
 
         The result is empty without a base. Raise TableChangedError if another process has removed the list meanwhile.
@@ -94,9 +117,7 @@ class Records:
             raise TableChangedError
         return {row["key"]: Digest.model_validate_json(row["state"]) for row in rows}
 
-    def with_implied(
-        self, stored: Relation, state: State | None, batches: Mapping[str, Digest], keys: KeyFilter = ALL_KEYS
-    ) -> Relation:
+    def _with_implied(self, stored: Relation, state: State | None, batches: Mapping[str, Digest], keys: KeyFilter) -> Relation:
         """Return the `stored` records together with those that are derived from some `batches` of the state's base."""
         if not (state and state.base and batches):
             return stored
@@ -188,7 +209,7 @@ class Records:
         else:
             self._delete(f"step > {state.merged_after} AND step < {current._merge_recent(state).step}")
 
-    def release_base(self) -> None:
+    def store_implied(self) -> None:
         """Store the records that the last state's base implies, and delete all earlier ones, so that none needs its batches."""
         state = self.states[0]
         self._delete(f"step < {(self._rewrite(state) if state.base else state).first_step}")
@@ -238,8 +259,8 @@ def read_all_records(tables: Tables, evaluator: Evaluator, pairs: Sequence[str])
     return {pair: Records(tables, evaluator, pair, stored, _counting(found[pair]), oldest.get(pair)) for pair in pairs}
 
 
-def pairs_with_base(tables: Tables, evaluator: Evaluator) -> set[str]:
-    """Return the pairs that have a list of the batches of a base."""
+def pairs_needing_batches(tables: Tables, evaluator: Evaluator) -> set[str]:
+    """Return the pairs whose records are derived from batches, and so keep these in the lake."""
     stored = tables.recent_snapshot().relation(TABLE_RECORDS)
     described = stored.where(lambda column: (column("state") > "") & (column("key") > ""))
     pairs = _distinct_pairs(described.select(struct("pair string")).fetched().node)
