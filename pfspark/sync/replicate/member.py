@@ -39,7 +39,7 @@ from pfspark.sync.table.delta.user_table import UserTable
 from pfspark.sync.table.life import Action
 from pfspark.sync.table.life.observation import Observation, Progress, is_behind, observe, observe_table, position_of
 from pfspark.sync.table.life.ruling import rule_on_table
-from pfspark.sync.table.notices import PassLog
+from pfspark.sync.table.notices import Notice, PassLog
 from pfspark.sync.table.remedies import as_problem
 from pfspark.sync.table.request import Request, UneditedCopy
 from pfspark.sync.table.state import moves
@@ -57,11 +57,6 @@ THREADS = 4
 """The number of tables whose statements run at once."""
 HISTORIES_PER_QUERY = 25
 """The most tables whose histories are read together. If one of them is gone, all are read again."""
-_NO_FIRST_ROWS = (
-    "it waits for the rows of site {site}, which has named this table first, so that equal rows can be paired. Nothing was sent. "
-    "Keep replicating there. Starting without them can bring deleted rows back, and doubles the equal rows of a table without a "
-    "key. If site {site} will send none, "
-)
 _NOT_MERGED = (
     "it was not refilled, because another site has created a table of this name too, and the replicated rows still lack those of "
     "this one. "
@@ -237,7 +232,7 @@ def make_pass(member: Member, shared: Shared) -> Outcome:
                 else observe(of_pass, request.store.current())
             )
             if member.creator != request.store.name and _must_wait_for_first_rows(observed):
-                log.report([(_NO_FIRST_ROWS.format(site=member.creator) + request.commands.repeat("--no-wait"), 1)])
+                log.report(_waiting_for_first_rows(member))
             else:
                 run_pass(of_pass, Supervisor(log, renew, holds, shared.clock_warnings), observed)
         return log
@@ -302,6 +297,16 @@ def _must_wait_for_first_rows(observed: Observation) -> bool:
     options = observed.request.options
     return bool(observed.table and options.wait) and not (
         observed.listing.all_sets or observed.state or options.reseed or options.refill
+    )
+
+
+def _waiting_for_first_rows(member: Member) -> Notice:
+    """Return the notice that a table waits for the rows of the site that has created its folder."""
+    return Notice(
+        f"it waits for the rows of site {member.creator}, which has named this table first, so that equal rows can be paired. "
+        "Nothing was sent",
+        "Keep replicating there. Starting without them can bring deleted rows back, and doubles the equal rows of a table "
+        f"without a key. If site {member.creator} will send none, {member.request.commands.repeat('--no-wait')}",
     )
 
 

@@ -1,19 +1,40 @@
-"""What a pass over a table tells its caller: the numbers of rows, and notices about those that it has left out.
-
-A notice says why the pass has not replicated some rows, and how many.
-"""
+"""What a pass over a table tells its caller: the numbers of rows, and notices about those that it has left out."""
 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable
+from typing import Annotated, NamedTuple
+
+from pydantic import BeforeValidator, PlainSerializer
 
 from pfspark.query.syncs.sync_health import TableFacts
 from pfspark.sync.control.options import Counts, Reports
 from pfspark.sync.tree.sync_pass import COUNTS
 
-Notice = tuple[str, int]
-"""A reason for leaving rows out, and their number."""
+
+class Notice(NamedTuple):
+    """Why a pass has left out a number of `rows`, and what the user can do about it.
+
+    `cause` is a clause about the table. Neither it nor the `remedy` ends with a period. A notice that was stored has its whole
+    text as the cause.
+    """
+
+    cause: str
+    remedy: str = ""
+    rows: int = 1
+
+    @property
+    def text(self) -> str:
+        """The cause and the remedy, without the last period."""
+        return f"{self.cause}. {self.remedy}" if self.remedy else self.cause
+
+
+StoredNotice = Annotated[
+    Notice,
+    BeforeValidator(lambda stored: Notice(stored[0], rows=stored[1])),
+    PlainSerializer(lambda notice: [notice.text, notice.rows]),
+]
+"""A notice in JSON, where all releases expect its text and its number of rows."""
 
 
 class PassLog:
@@ -36,11 +57,11 @@ class PassLog:
         self.facts, self.is_gone = facts, False
         self.previous_version: int | None = None
 
-    def report(self, notices: Iterable[Notice]) -> None:
+    def report(self, *notices: Notice) -> None:
         """Report each notice to the caller, and add its rows to those that were left out (`unkept`)."""
-        for reason, amount in notices:
-            self.counts["unkept"] += amount
-            self.reports.left_out(self._path, reason)
+        for each in notices:
+            self.counts["unkept"] += each.rows
+            self.reports.left_out(self._path, each.text)
 
     def health_changes(self) -> dict[str, object]:
         """Return the storage warning and the table's facts, as updates to the status that `pfspark syncs list` shows."""

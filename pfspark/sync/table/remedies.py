@@ -12,7 +12,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass, replace
 
 from pfspark.errors import OtherWriterError, PfsparkError, RefusedError
-from pfspark.model.command_lines import DECIDE, optional, run
+from pfspark.model.command_lines import DECIDE, optional, run, run_sql
 from pfspark.storage.delta.quoting import identifier
 from pfspark.sync.control.options import DIRECTIONS, Options
 
@@ -147,6 +147,11 @@ def keep_replicating(commands: Commands) -> str:
     """
     exchange = "replicating" if commands.call[0] == "replicate" else "the rounds running"
     return f"Keep {exchange} at all sites, and then {commands.retry()}"
+
+
+def describe_table(sql: str) -> str:
+    """Return the remedy for a table that lacks a part of its source's layout, given its SQL name."""
+    return f"Its rows replicate all the same. To see what it has, {run_sql(f'DESCRIBE DETAIL {sql}')}"
 
 
 def as_argument(shown: str, path: str | None, parts: Sequence[str]) -> str:

@@ -35,7 +35,6 @@ from dataclasses import replace
 from enum import Enum, auto
 
 from pfspark.errors import RefusedError
-from pfspark.model.command_lines import run_sql
 from pfspark.sync.control.options import Options
 from pfspark.sync.table.applying import altering, compaction, facts, unfit_parts
 from pfspark.sync.table.applying.advice import advise_column_mapping, advise_feed, advise_identity, storage_warning
@@ -73,10 +72,11 @@ from pfspark.sync.table.life.interventions import intervene
 from pfspark.sync.table.life.observation import Observation, observe
 from pfspark.sync.table.life.reseeding import enter_generation
 from pfspark.sync.table.life.ruling import Ruling, rule_on_table
-from pfspark.sync.table.notices import PassLog
+from pfspark.sync.table.notices import Notice, PassLog
 from pfspark.sync.table.planning.obstacles import find_obstacle, find_rollback
 from pfspark.sync.table.planning.plan import Plan, has_work, make_plan
 from pfspark.sync.table.planning.situation import classify
+from pfspark.sync.table.remedies import describe_table
 from pfspark.sync.table.request import Request
 from pfspark.sync.table.rows.packed_rows import PackedRows
 from pfspark.sync.table.state import moves
@@ -144,8 +144,8 @@ def run_pass(request: Request, supervisor: Supervisor, observed: Observation | N
             if following is Next.NOTHING:
                 return
             request = replace(request, options=_options_for(following, request.options))
-    notice = f"it was not written, because its users keep changing the same rows. To try again, {request.commands.retry()}"
-    supervisor.log.report([(notice, 1)])
+    cause = "it was not written, because its users keep changing the same rows"
+    supervisor.log.report(Notice(cause, f"To try again, {request.commands.retry()}"))
 
 
 def _options_for(following: Next, options: Options) -> Options:
@@ -191,7 +191,7 @@ def _attempt(observed: Observation, supervisor: Supervisor) -> Next:
     classified = classify(observed)
     log.warning = storage_warning(observed)
     if obstacle := find_obstacle(observed, classified.situation):
-        log.report([obstacle])
+        log.report(obstacle)
     # There is nothing to do if the folder has no change sets and this call does not send.
     elif observed.listing.sets or observed.request.options.sends:
         return _follow(make_plan(observed, classified), supervisor)
@@ -245,11 +245,11 @@ def _follow(plan: Plan, supervisor: Supervisor) -> Next:
     if not has_work(plan, supervisor.holds):
         # "known" counts the rows that both sides already have.
         log.counts["known"] = observed.state.known if observed.state else 0
-        log.report(standing_notices(plan, observed.state))
+        log.report(*standing_notices(plan, observed.state))
         log.facts = facts.facts_after(plan, observed.state, log.facts) if observed.state and log.facts else log.facts
         return Next.NOTHING
     if notice := standing_hold(observed, supervisor.holds):
-        log.report([notice])
+        log.report(notice)
         return Next.NOTHING
     supervisor.renew()
     if observed.written_table and not observed.request.is_policy_exempt:
@@ -292,8 +292,7 @@ def _create_with_layout(plan: Plan, log: PassLog) -> bool:
         return False
     layout, omitted = unfit_parts.layout_for_copy(plan, layout)
     omitted += create_empty(request.store.tables.spark, request.name, schema, layout, creator_after(observed.former_state))
-    remedy = f"Its rows replicate all the same. To see what it has, {run_sql(f'DESCRIBE DETAIL {request.name.sql}')}"
-    log.report((f"it was created without {each}. {remedy}", 1) for each in omitted)
+    log.report(*(Notice(f"it was created without {each}", describe_table(request.name.sql)) for each in omitted))
     return True
 
 
@@ -316,7 +315,7 @@ def _synchronize_rows(plan: Plan, supervisor: Supervisor) -> Next:
         if review.is_rejected:
             return Next.AFTER_REJECTION
         if review.hold:
-            log.report([review.hold])
+            log.report(review.hold)
             return Next.NOTHING
     if not (keeps_rows := bool(replacement and replacement.keeps_rows)):
         replacement = replacement and unfit_parts.fit_replacement(plan, decisions, composed, replacement)
@@ -324,7 +323,7 @@ def _synchronize_rows(plan: Plan, supervisor: Supervisor) -> Next:
     totals = decisions.totals
     # A lake that was restored from a backup must recover before it sends. A reseed counts as a change even without rows.
     if rollback := find_rollback(observed, totals.sent or int(plan.starts_generation)):
-        log.report([rollback])
+        log.report(rollback)
         return Next.NOTHING
     if unfit_parts.enforce_constraints(plan, decisions, composed, log):
         return Next.ANOTHER_ATTEMPT
@@ -334,7 +333,7 @@ def _synchronize_rows(plan: Plan, supervisor: Supervisor) -> Next:
         log.counts.update(pulled=totals.sent_rows, deleted=totals.sent_deletions)
     confirmed = state if request.options.dry_run else _carry_out(plan, decisions, composed, replacement, held, state, supervisor)
     log.counts.update(pushed=0 if keeps_rows else totals.written, expunged=totals.removed)
-    log.report(returned)
+    log.report(*returned)
     if replacement:
         report_replacement(observed, replacement, log)
     elif observed.table and (discarded := decisions.inputs.discarded.estimated_rows):
@@ -342,7 +341,7 @@ def _synchronize_rows(plan: Plan, supervisor: Supervisor) -> Next:
     if confirmed is None:
         return Next.FOLLOW_UP
     log.counts["known"] = decisions.known_rows + (totals.written if keeps_rows else 0)
-    log.report(standing_notices(plan, confirmed))
+    log.report(*standing_notices(plan, confirmed))
     log.facts = log.facts and facts.facts_after(plan, confirmed, log.facts)
     return Next.NOTHING
 

@@ -28,7 +28,7 @@ from pfspark.sync.table.checks.verification_log import record_verifications
 from pfspark.sync.table.delta import policies
 from pfspark.sync.table.delta.history import Commit, read_history
 from pfspark.sync.table.life.observation import observe
-from pfspark.sync.table.notices import PassLog
+from pfspark.sync.table.notices import Notice, PassLog
 from pfspark.sync.table.remedies import AUDIT, TRY_AGAIN, completing_errors
 from pfspark.sync.table.request import Request
 from pfspark.sync.table.rows import encoding
@@ -84,7 +84,8 @@ def verify_table(request: Request, reports: Reports) -> Counts:
         raise
     record(verification)
     log = PassLog(request.store.root_path, reports, None)
-    log.report([(verification.problem, verification.differing)] if verification.problem else [])
+    if verification.problem:
+        log.report(Notice(verification.problem, rows=verification.differing))
     log.counts["known"] = max(0, verification.checksum.rows - verification.differing)
     counts = {path: each | {"differing": verification.differing} for path, each in log.result().items()}
     reports.on_pass(counts)

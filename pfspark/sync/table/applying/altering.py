@@ -9,7 +9,6 @@ from __future__ import annotations
 import logging
 from collections.abc import Iterator
 
-from pfspark.model.command_lines import run_sql
 from pfspark.sync.table.applying.writing import read_written_table, require_current, store_altered
 from pfspark.sync.table.delta import constraints, layout_changes, layouts
 from pfspark.sync.table.delta.constraints import Violation
@@ -19,6 +18,7 @@ from pfspark.sync.table.delta.user_table import UserTable
 from pfspark.sync.table.notices import Notice, PassLog
 from pfspark.sync.table.planning.layout_source import Alteration, plan_alteration
 from pfspark.sync.table.planning.plan import Plan
+from pfspark.sync.table.remedies import describe_table
 from pfspark.sync.table.state.pass_state import State
 
 logger = logging.getLogger(__name__)
@@ -52,7 +52,7 @@ def add_parts(plan: Plan, state: State, log: PassLog) -> State:
     assert plan.alteration is not None
     table, schema = read_written_table(plan.observed, state), plan.columns.schema
     alteration = plan_alteration(layouts.read_layout(table), plan.alteration.source, plan.alteration.inherited, schema)
-    describe = f"Its rows replicate all the same. To see what it has, {run_sql(f'DESCRIBE DETAIL {table.name.sql}')}"
+    describe = describe_table(table.name.sql)
     omitted, failed = [*_untrusted(alteration, plan)], dict[str, Notice]()
     for each in layout_changes.change_layout(table, alteration.current, alteration.wanted):
         if each.has_stand_in:
@@ -61,7 +61,7 @@ def add_parts(plan: Plan, state: State, log: PassLog) -> State:
             omitted.append(constraints.describe_unfit(violation))
         else:
             failed.setdefault(each.part, _notice(each, violation, plan))
-    log.report((f"it follows its source without {each}. {describe}", 1) for each in omitted)
+    log.report(*(Notice(f"it follows its source without {each}", describe) for each in omitted))
     followed = {part: value for part, value in alteration.source.digests().items() if part not in failed}
     kept = {part: value for part, value in alteration.inherited.items() if part in failed or not is_followed(part)}
     return store_altered(plan.observed, state.with_source_followed(kept | followed, [*failed.values()]))
@@ -84,6 +84,6 @@ def _violation(table: UserTable, alteration: Alteration, omission: Omission, pla
 def _notice(omission: Omission, violation: Violation | None, plan: Plan) -> Notice:
     """Return the notice about a part that the table still lacks, or still has."""
     if violation is None:
-        return f"its rows replicate, but it lacks a change of its source: {omission.description}", 1
+        return Notice(f"its rows replicate, but it lacks a change of its source: {omission.description}")
     remedy = f"Correct or delete such rows, and then {plan.observed.request.commands.repeat()}"
-    return f"its rows replicate, but it lacks a constraint of its source, because here {violation.finding}. {remedy}", 1
+    return Notice(f"its rows replicate, but it lacks a constraint of its source, because here {violation.finding}", remedy)

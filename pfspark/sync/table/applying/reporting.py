@@ -36,24 +36,24 @@ EXAMPLES = 3
 EXAMPLE_CHARS = 60
 _LEFT_OUT = {
     RowAction.BLOCKED: (
-        "not overwritten, because this call does not send, and both this site and another have changed them: {examples}. To "
-        "discard all local changes of the table, {refill}. To send them all, so that the later change of a row wins, {both}"
+        "not overwritten, because this call does not send, and both this site and another have changed them",
+        "To discard all local changes of the table, {refill}. To send them all, so that the later change of a row wins, {both}",
     ),
     RowAction.UNFIT: (
-        "not written, because Delta cannot store a partition value of the new or the present row, such as an empty string: "
-        "{examples}. Change that value, or partition the table by other columns, and then {repeat}"
+        "not written, because Delta cannot store a partition value of the new or the present row, such as an empty string",
+        "Change that value, or partition the table by other columns, and then {repeat}",
     ),
-    RowAction.APPEND_ONLY: "not updated or removed, because the table is append-only: {examples}. To allow that, {allow_changes}",
+    RowAction.APPEND_ONLY: ("not updated or removed, because the table is append-only", "To allow that, {allow_changes}"),
     RowAction.CONTENDED: (
-        "not updated or removed, because other writers keep committing to the table, and Delta then aborts every MERGE: "
-        "{examples}. Pause them, or partition the table so that they write to other partitions, and then {repeat}"
+        "not updated or removed, because other writers keep committing to the table, and Delta then aborts every MERGE",
+        "Pause them, or partition the table so that they write to other partitions, and then {repeat}",
     ),
     RowAction.ALTERED: (
-        "stored with other values than pfspark has written: {examples}. These values are not sent. Correct the rows here, or "
-        "change them at another site, and then {repeat}"
+        "stored with other values than pfspark has written",
+        "These values are not sent. Correct the rows here, or change them at another site, and then {repeat}",
     ),
 }
-"""What follows the number of rows in the notice about each action. `Totals` has a count under the same name."""
+"""The cause and the remedy for the rows with each action. `Totals` has their number under the same name."""
 
 
 def standing_notices(plan: Plan, state: State | None) -> Iterator[Notice]:
@@ -72,19 +72,16 @@ def _edits_of_receiver(observed: Observation, state: State) -> Iterator[Notice]:
     writers = (*state.cursors, *(state.generation.seen if state.generation else ()))
     has_sent = request.store.name in map(generations.store_of, writers)
     if edits and request.is_from_replicate and not (request.options.sends or has_sent):
-        commands = request.commands
-        yield (
-            f"users have changed {counted(edits, 'row')} here, but this site has only ever received it. To discard their "
-            f"changes, {commands.repeat('--refill')}. To send them, {commands.sending_all().repeat()}",
-            edits,
-        )
+        cause = f"users have changed {counted(edits, 'row')} here, but this site has only ever received it"
+        refill, send = request.commands.repeat("--refill"), request.commands.sending_all().repeat()
+        yield Notice(cause, f"To discard their changes, {refill}. To send them, {send}", edits)
 
 
 def _missing_successors(plan: Plan, state: State) -> Iterator[Notice]:
     """Yield a notice if the table has got pruned change sets, but not yet the versions that supersede their missing rows."""
     if stores := " and ".join(sorted({*map(generations.store_of, state.superseding)})):
         cause = f"it may lack rows that site {stores} has changed, because those changes have not arrived"
-        yield f"{cause}. {keep_replicating(plan.observed.request.commands)}", 1
+        yield Notice(cause, keep_replicating(plan.observed.request.commands))
 
 
 def _folder_notices(plan: Plan) -> Iterator[Notice]:
@@ -98,25 +95,21 @@ def _folder_notices(plan: Plan) -> Iterator[Notice]:
         return
     if prerequisites := plan.columns.prerequisites:
         causes = " and ".join(each.cause for each in prerequisites)
-        remedy = run_sql(*(statement for each in prerequisites for statement in each.statements))
-        versions = sum(each.versions for each in plan.arrivals.ready)
-        yield f"it receives nothing, because {causes}. Its own changes are still sent. To allow that, {remedy}", max(1, versions)
+        statements = run_sql(*(statement for each in prerequisites for statement in each.statements))
+        cause = f"it receives nothing, because {causes}. Its own changes are still sent"
+        yield Notice(cause, f"To allow that, {statements}", max(1, sum(each.versions for each in plan.arrivals.ready)))
     for sync, (store, held) in plan.observed.listing.held_deletions.items():
         if held.count and sync != plan.observed.announcer:
             cause = f"site {store} holds {counted(held.count, 'deletion')} back, so this table still has those rows"
-            yield (
-                f"{cause}. To decide, go to that site and {run('syncs', 'held', '--lake', _lake_of(request.store, store))}",
-                held.count,
-            )
+            command = run("syncs", "held", "--lake", _lake_of(request.store, store))
+            yield Notice(cause, f"To decide, go to that site and {command}", held.count)
     by_store = Counter[str]()
     for each in plan.arrivals.waiting:
         by_store[each.store] += max(1, each.versions)
     for store, versions in sorted(by_store.items()):
         cause = "some of them or earlier changes have not arrived. The table is as it was before them"
-        yield (
-            f"{counted(versions, 'change')} from site {store} must wait, because {cause}. {keep_replicating(request.commands)}",
-            versions,
-        )
+        changes = f"{counted(versions, 'change')} from site {store}"
+        yield Notice(f"{changes} must wait, because {cause}", keep_replicating(request.commands), versions)
 
 
 def _lake_of(local: Store, store: str) -> str:
@@ -142,27 +135,29 @@ def row_notices(decisions: Decisions, held: Held, request: Request) -> Iterator[
     if rows := totals.invalid_rows:
         examples = _examples(decisions, f"edit = '{Edit.INVALID}'")
         remedy = f"The other rows replicate. Correct or delete these, and then {commands.repeat()}"
-        yield f"{counted(rows, 'row')} with a key that is null or not unique: {examples}. {remedy}", rows
+        yield Notice(f"{counted(rows, 'row')} with a key that is null or not unique: {examples}", remedy, rows)
     if rows := totals.oversized:
-        cause = f"a row can have at most {MAX_BODY_BYTES >> 20} MiB after compression"
+        cause = (
+            f"a row can have at most {MAX_BODY_BYTES >> 20} MiB after compression: {describe_oversized_rows(decisions, EXAMPLES)}"
+        )
         remedy = f"The other rows replicate. Shorten or delete these, and then {commands.repeat()}"
-        yield f"{counted(rows, 'row')} not sent, because {cause}: {describe_oversized_rows(decisions, EXAMPLES)}. {remedy}", rows
-    for action, text in _LEFT_OUT.items():
+        yield Notice(f"{counted(rows, 'row')} not sent, because {cause}", remedy, rows)
+    for action, (cause, remedy) in _LEFT_OUT.items():
         if (rows := getattr(totals, action)) and not (action is RowAction.BLOCKED and held.withholds_rows):
             examples = _examples(decisions, f"action = '{action}'")
-            yield f"{counted(rows, 'row')} {text.format(examples=examples, **remedies)}", rows
+            yield Notice(f"{counted(rows, 'row')} {cause}: {examples}", remedy.format(**remedies), rows)
     if rows := totals.unavailable:
         cause = "a site has discarded their values for a newer version, which has not arrived"
-        yield f"{counted(rows, 'row')} not written, because {cause}. {keep_replicating(commands)}", rows
+        yield Notice(f"{counted(rows, 'row')} not written, because {cause}", keep_replicating(commands), rows)
     for direction, (rows, cause, _) in held.by_direction.items():
         others = " with the other changes of the overwrite" if direction is Wait.SEND and held.withholds_rows else ""
-        yield f"{counted(rows, 'deletion')} held{others}, because {cause}. {commands.decide()}", rows
+        yield Notice(f"{counted(rows, 'deletion')} held{others}, because {cause}", commands.decide(), rows)
     if held.withholds_rows and Wait.SEND not in held.by_direction and (rows := totals.wait_to_send):
-        cause = "the table was overwritten, and that is sent only together with its deletions"
-        yield f"{counted(rows, 'change')} not sent, because {cause}. To send all, {commands.sending_all().repeat()}", rows
+        cause = "not sent, because the table was overwritten, and that is sent only together with its deletions"
+        yield Notice(f"{counted(rows, 'change')} {cause}", f"To send all, {commands.sending_all().repeat()}", rows)
     if options.reset and options.delete and (rows := totals.spared):
-        cause = f"a reset deletes nothing. To remove them, {commands.repeat()}"
-        yield f"{counted(rows, 'row')} that other sites have deleted stayed, because {cause}", rows
+        cause = f"{counted(rows, 'row')} that other sites have deleted stayed, because a reset deletes nothing"
+        yield Notice(cause, f"To remove them, {commands.repeat()}", rows)
 
 
 def returned_rows(decisions: Decisions, observed: Observation, situation: Situation) -> Iterator[Notice]:
@@ -179,16 +174,16 @@ def returned_rows(decisions: Decisions, observed: Observation, situation: Situat
     if not (inserted and has_no_evidence) or all(each.only_adds_rows for each in observed.new_commits):
         return
     examples = _examples(decisions.materialized(), f"action = '{RowAction.WRITE}' and current is null")
-    reason = (
+    notice = Notice(
         f"{counted(inserted, 'replicated row')} inserted, although users may have deleted some here: {examples}. The lake has no "
-        f"records of this table that could tell. Delete again any that should stay deleted, and then "
-        f"{observed.request.commands.repeat()}"
+        "records of this table that could tell",
+        f"Delete again any that should stay deleted, and then {observed.request.commands.repeat()}",
+        inserted,
     )
-    # The incarnation starts at 1, and rises when the site recovers from a loss of its data.
     if observed.incarnation > 1 or situation.is_recovery:
-        yield reason, inserted
+        yield notice
     else:
-        logger.warning("%s", as_problem(observed.request.name.shown, reason))
+        logger.warning("%s", as_problem(observed.request.name.shown, notice.text))
 
 
 def report_replacement(observed: Observation, replacement: Replacement, log: PassLog) -> None:

@@ -11,7 +11,6 @@ from dataclasses import replace
 
 from pyspark.sql import DataFrame
 
-from pfspark.model.command_lines import run_sql
 from pfspark.spark.data.relation import Relation
 from pfspark.sync.table.change_sets.batches import open_batches
 from pfspark.sync.table.comparing.decisions import Decisions
@@ -21,8 +20,9 @@ from pfspark.sync.table.delta import constraints, layouts, overwriting, schema_c
 from pfspark.sync.table.delta.constraints import Constraint, Violation, describe_unfit
 from pfspark.sync.table.delta.layouts import Layout
 from pfspark.sync.table.delta.user_table import UserTable
-from pfspark.sync.table.notices import PassLog
+from pfspark.sync.table.notices import Notice, PassLog
 from pfspark.sync.table.planning.plan import Plan, is_created_by_sync
+from pfspark.sync.table.remedies import describe_table
 from pfspark.sync.table.rows.packed_rows import PackedRows
 
 
@@ -77,11 +77,10 @@ def enforce_constraints(plan: Plan, decisions: Decisions, composed: PackedRows |
             raise constraints.refusal(table.name, each)
     if request.options.dry_run:
         return False
-    remedy = f"Its rows replicate all the same. To see what it has, {run_sql(f'DESCRIBE DETAIL {table.name.sql}')}"
     for each in found:
         failure = f"refuses the rows of other sites, and must do without {describe_unfit(each)}. That has failed"
         schema_changes.alter(table, [f"ALTER TABLE {table.name.sql} {each.constraint.removal}"], failure)
-        log.report([(f"it goes on without {describe_unfit(each)}. {remedy}", 1)])
+        log.report(Notice(f"it goes on without {describe_unfit(each)}", describe_table(table.name.sql)))
     return bool(found)
 
 

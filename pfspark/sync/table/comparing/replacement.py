@@ -178,10 +178,8 @@ def review_replacement(observed: Observation, decisions: Decisions, replacement:
 def _held_notice(subject: str, entries: int, commands: Commands) -> Notice:
     """Return the message that a replacement waits for approval. `subject` describes it, and `entries` counts what is held."""
     effects = "Approving replaces this table, and rejecting replaces those of the other sites with it"
-    return (
-        f"it is unchanged, and waits for a decision about {subject or 'its replacement'}. {effects}. {commands.decide()}",
-        entries,
-    )
+    cause = f"it is unchanged, and waits for a decision about {subject or 'its replacement'}"
+    return Notice(cause, f"{effects}. {commands.decide()}", entries)
 
 
 def _basis(observed: Observation) -> str:

@@ -13,6 +13,7 @@ from pfspark.sync.control.requests import Command
 from pfspark.sync.table.change_sets import generations
 from pfspark.sync.table.life import Action, Change, drops, refusals, rivals, verdicts
 from pfspark.sync.table.life.ruling import Ruling
+from pfspark.sync.table.notices import Notice
 from pfspark.sync.table.remedies import as_problem
 from pfspark.sync.table.supervisor import Supervisor
 
@@ -24,7 +25,7 @@ def _hold_drop(ruling: Ruling, supervisor: Supervisor) -> None:
     _hold(ruling, supervisor, "the drop of the table")
     effects = "Approving ends its replication at all sites, and rejecting fills it again"
     decide = ruling.observed.request.commands.decide()
-    supervisor.log.report([(f"it was dropped. That is held, so the other sites keep their copies. {effects}. {decide}", 1)])
+    supervisor.log.report(Notice("it was dropped. That is held, so the other sites keep their copies", f"{effects}. {decide}"))
 
 
 def _hold_rebuild(ruling: Ruling, supervisor: Supervisor) -> None:
@@ -32,7 +33,7 @@ def _hold_rebuild(ruling: Ruling, supervisor: Supervisor) -> None:
     _hold(ruling, supervisor, ruling.loss)
     effects = "Approving sends it, and rejecting replaces this table's rows with the replicated ones"
     decide = ruling.observed.request.commands.decide()
-    supervisor.log.report([(f"nothing was sent of {ruling.loss}. That is held. {effects}. {decide}", 1)])
+    supervisor.log.report(Notice(f"nothing was sent of {ruling.loss}. That is held", f"{effects}. {decide}"))
 
 
 def _hold(ruling: Ruling, supervisor: Supervisor, subject: str) -> None:
@@ -73,18 +74,18 @@ def _retire(ruling: Ruling, supervisor: Supervisor) -> None:
     if state and not (state.is_retired or ruling.facts.is_successor or request.options.dry_run):
         supervisor.renew()
         drops.retire(observed, drop)
-    notice = (
-        f"site {generations.store_of(drop.founder)} has dropped the table, so it is no longer replicated. It is unchanged, and "
-        f"can be dropped here. To replicate it again, {request.commands.reseed()}"
+    notice = Notice(
+        f"site {generations.store_of(drop.founder)} has dropped the table, so it is no longer replicated",
+        f"It is unchanged, and can be dropped here. To replicate it again, {request.commands.reseed()}",
     )
     # A repair is --reset, --reseed or --refill.
     if not request.is_from_replicate or request.options.is_repair:
-        log.report([(notice, 1)])
+        log.report(notice)
     elif observed.table is None:
         log.is_gone = True
     else:
         if not (log.facts and log.facts.is_dropped):
-            logger.warning("%s", as_problem(request.name.shown, notice))
+            logger.warning("%s", as_problem(request.name.shown, notice.text))
         # Without arguments, this clears the list of held changes.
         supervisor.holds.replace()
         known = log.facts or request.first_facts(observed.listing.folder)
@@ -93,12 +94,13 @@ def _retire(ruling: Ruling, supervisor: Supervisor) -> None:
 
 def _wait(ruling: Ruling, supervisor: Supervisor) -> None:
     """Tell the user that nothing happens until one of several sites that have rebuilt the table replaces the others' tables."""
-    notice = (
+    notice = Notice(
         "it waits, because several sites have rebuilt it before they heard of each other, and it has no key by which to merge "
-        "their rows. Nothing was changed. The site with the latest rebuild replaces the others with its next call. To choose "
-        f"this table instead, because that site is gone, {ruling.observed.request.commands.reseed()}"
+        "their rows. Nothing was changed",
+        "The site with the latest rebuild replaces the others with its next call. To choose this table instead, because that "
+        f"site is gone, {ruling.observed.request.commands.reseed()}",
     )
-    supervisor.log.report([(notice, 1)])
+    supervisor.log.report(notice)
 
 
 def _yield(ruling: Ruling, supervisor: Supervisor) -> None:
@@ -107,11 +109,12 @@ def _yield(ruling: Ruling, supervisor: Supervisor) -> None:
     if not observed.request.options.dry_run:
         supervisor.renew()
         supervisor.log.has_edits |= rivals.withdraw_overwrite(observed)
-    notice = (
-        "its rebuild was rejected, so it waits for the rows of the site that has rebuilt it too. Keep replicating there. To "
-        f"choose this table after all, because that site is gone, {observed.request.commands.reseed()}"
+    notice = Notice(
+        "its rebuild was rejected, so it waits for the rows of the site that has rebuilt it too",
+        "Keep replicating there. To choose this table after all, because that site is gone, "
+        f"{observed.request.commands.reseed()}",
     )
-    supervisor.log.report([(notice, 1)])
+    supervisor.log.report(notice)
 
 
 def _refuse(ruling: Ruling, supervisor: Supervisor) -> None:

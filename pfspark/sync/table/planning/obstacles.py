@@ -30,13 +30,10 @@ def find_obstacle(observed: Observation, situation: Situation) -> Notice | None:
     is_joining = observed.state is None and situation is not Situation.FULL_COPY
     if is_joining and (generation := observed.listing.generation) and not observed.listing.is_seeded:
         cause = f"site {generations.store_of(generation.founder)} has replaced the table, and its rows have not all arrived"
-        return f"{cause}. Nothing was changed. {keep_replicating(commands)}", 1
+        return Notice(f"{cause}. Nothing was changed", keep_replicating(commands))
     if observed.action is Action.REPLACE and not (options.receives and options.delete):
         cause = "another site has replaced the table, but this call does not receive deletions. Nothing was changed"
-        return (
-            f"{cause}. To replace the rows and columns of this table too, {commands.receiving(delete=True).repeat()}",
-            1,
-        )
+        return Notice(cause, f"To replace the rows and columns of this table too, {commands.receiving(delete=True).repeat()}")
     if observed.action is Action.REFILL and (notice := _incomplete_folder(observed)):
         return notice
     if situation in (Situation.FULL_COPY, Situation.REPLACEMENT):
@@ -51,7 +48,7 @@ def find_obstacle(observed: Observation, situation: Situation) -> Notice | None:
             remedy = f"To create it with the replicated rows, {commands.receiving().repeat()}"
             raise error(f"Table {request.name.shown} does not exist. Check its name. {remedy}.")
         if not observed.listing.sets:
-            return f"it does not exist, and no rows have arrived to create it from. {keep_replicating(commands)}", 1
+            return Notice("it does not exist, and no rows have arrived to create it from", keep_replicating(commands))
     elif options.wait and situation is not Situation.ROUTINE and (observed.tally.keys or observed.table.count_rows()):
         return _lag(observed)
     return None
@@ -64,10 +61,10 @@ def _incomplete_folder(observed: Observation) -> Notice | None:
     """
     listing, commands = observed.listing, observed.request.commands
     if not listing.complete:
-        return f"it was not refilled, because no replicated rows have arrived. {keep_replicating(commands)}", 1
+        return Notice("it was not refilled, because no replicated rows have arrived", keep_replicating(commands))
     if observed.request.options.wait and (not listing.has_all_versions(_latest_numbers(observed)) or _lag(observed)):
         cause = "it was not refilled, because some of the replicated rows have not arrived"
-        return f"{cause}. {keep_replicating(commands)}. To take only the rows that are here, {commands.retry('--no-wait')}", 1
+        return Notice(cause, f"{keep_replicating(commands)}. To take only the rows that are here, {commands.retry('--no-wait')}")
     return None
 
 
@@ -92,7 +89,7 @@ def find_rollback(observed: Observation, versions: int) -> Notice | None:
     store, options = observed.request.store, observed.request.options
     if versions and options.wait and store.is_rolled_back():
         predicate = "waits, because the lake was rolled back, and has not recovered yet"
-        return _waiting_notice(predicate, observed.request.commands), versions
+        return _waiting_notice(predicate, observed.request.commands, versions)
     return None
 
 
@@ -103,13 +100,11 @@ def _lag(observed: Observation) -> Notice | None:
     """
     store, folder = observed.request.store, observed.listing.folder.id
     if wait := waits(observed.lookup, store.org, store.name, [folder], store.runner.settled_stores).get(folder):
-        return _waiting_notice(wait.predicate, observed.request.commands), 1
+        return _waiting_notice(wait.predicate, observed.request.commands)
     return None
 
 
-def _waiting_notice(predicate: str, commands: Commands) -> str:
-    """Return the message that says why a first pass waits, with the commands to try again or to skip the wait."""
-    return (
-        f"the first pass {predicate}. Nothing was changed. {keep_replicating(commands)}. To start at once, which can "
-        f"bring deleted rows back, {commands.retry('--no-wait')}"
-    )
+def _waiting_notice(predicate: str, commands: Commands, rows: int = 1) -> Notice:
+    """Return the notice that says why a first pass waits, with the commands to try again or to skip the wait."""
+    at_once = f"To start at once, which can bring deleted rows back, {commands.retry('--no-wait')}"
+    return Notice(f"the first pass {predicate}. Nothing was changed", f"{keep_replicating(commands)}. {at_once}", rows)

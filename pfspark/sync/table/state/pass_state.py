@@ -23,7 +23,7 @@ from pfspark.sync.table.change_sets.manifests import Manifest, SharedVersion
 from pfspark.sync.table.delta.history import Commit
 from pfspark.sync.table.delta.layouts import Layout
 from pfspark.sync.table.delta.user_table import Detail, Known, UserTable
-from pfspark.sync.table.notices import Notice
+from pfspark.sync.table.notices import Notice, StoredNotice
 from pfspark.sync.table.rows import columns
 from pfspark.sync.table.rows.checksums import Checksum
 from pfspark.sync.table.state.bases import Base
@@ -249,8 +249,8 @@ class PassSummary:
     sends_deletions: bool = False
     is_feed_advised: bool = False
     known: int = 0
-    notices: list[Notice] = field(default_factory=list)
-    layout_notices: list[Notice] = field(default_factory=list)
+    notices: list[StoredNotice] = field(default_factory=list)
+    layout_notices: list[StoredNotice] = field(default_factory=list)
 
     def has_hold(self, direction: Wait) -> bool:
         """Return whether deletions are held in a direction, according to the last pass that has looked at them."""
