@@ -36,7 +36,7 @@ RECORD = (
     f"seen {predecessors.TYPE}, waits_for string"
 )
 RECORD_COLUMNS = ("key", "hash", "winner", "losers", "superseded", "seen", "waits_for")
-_SENT = f"struct<cn:bigint,made_at:timestamp,rank:int,predecessors:{predecessors.TYPE}>"
+_SENT = f"struct<{row_versions.declared(':', without=['origin', 'hash'])}>"
 _DECISIONS = (
     f"{RECORD}, current bigint, copies bigint, edit string, action string, sent {_SENT}, needs_values boolean, "
     "is_updated boolean, had_row boolean, recorded_row boolean, waited_for string, target bigint, contradicts_feed boolean, "
@@ -298,8 +298,9 @@ def _with_versions(rows: DataFrame, version: Column, more: Column, mode: Mode) -
 
 
 def _own_version() -> Column:
-    origin, row_hash = F.col("writer").alias("origin"), F.col("current").alias("hash")
-    return F.struct(origin, "sent.cn", "sent.made_at", "sent.rank", row_hash, "sent.predecessors")
+    """Return the version that is `sent`, completed with the writer's label and the hash of the row."""
+    sources = {"origin": "writer", "hash": "current"}
+    return F.struct(*(F.col(sources.get(name, f"sent.{name}")).alias(name) for name in (*row_versions.FIELDS, "predecessors")))
 
 
 def _had_seen() -> Column:

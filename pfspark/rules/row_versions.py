@@ -10,20 +10,30 @@ predecessor lists (`superseded`). The last two are null in the usual case, which
 
 from __future__ import annotations
 
+from collections.abc import Collection
+
 from pyspark.sql import Column, DataFrame
 from pyspark.sql import functions as F
 
 from pfspark.model.constants import Action
-from pfspark.model.table import ROW_VERSION
+from pfspark.model.table import ROW_VERSION, ROW_VERSION_FIELDS
 from pfspark.rules import predecessors
 from pfspark.rules.items import precedence
 from pfspark.spark.graph.dag import rule
 
-FIELDS = ("origin", "cn", "made_at", "rank", "hash")
+FIELDS = tuple(ROW_VERSION_FIELDS)
 IDENTITY = ("key", "origin", "cn")
-VERSIONS = f"key string, origin string, cn bigint, made_at timestamp, rank int, hash bigint, predecessors {predecessors.TYPE}"
 HEADS = "key string, origin string, cn bigint, position int"
-_NEW = f"{ROW_VERSION.removesuffix('>')},predecessors:{predecessors.TYPE}>"
+
+
+def declared(separator: str, *, without: Collection[str] = ()) -> str:
+    """Return the DDL of a version's fields and `predecessors`. The `separator` is a space, or a colon within a struct."""
+    types = {**ROW_VERSION_FIELDS, "predecessors": predecessors.TYPE}
+    return ",".join(f"{name}{separator}{type}" for name, type in types.items() if name not in without)
+
+
+VERSIONS = f"key string, {declared(' ')}"
+_NEW = f"struct<{declared(':')}>"
 
 
 def or_empty(values: Column) -> Column:

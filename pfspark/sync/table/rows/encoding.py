@@ -18,13 +18,12 @@ from pyspark.sql import functions as F
 from pyspark.sql import types as T
 
 from pfspark.model.constants import MAX_BODY_BYTES
-from pfspark.rules import predecessors
-from pfspark.rules.row_versions import or_empty, or_null
+from pfspark.rules.row_versions import declared, or_empty, or_null
 from pfspark.spark.data import arrow_offsets
 from pfspark.spark.data.conversion import arrow_schema, struct
 from pfspark.sync.table.rows.columns import value_names
 
-VERSION_COLUMNS = f"cn bigint, made_at timestamp, rank int, hash bigint, predecessors {predecessors.TYPE}, lacks array<string>"
+VERSION_COLUMNS = f"{declared(' ', without=['origin'])}, lacks array<string>"
 """`lacks` has the lower-case names of the batch's columns that the version's table did not have."""
 BATCH_BYTES, DECODED_BYTES = 4 << 20, 64 << 20
 """A batch ends at either size. The second keeps the tasks even if the values compress well."""
