@@ -332,7 +332,7 @@ def _unedited_copy(request: Request, former: Sequence[Health]) -> UneditedCopy |
     """
     for records in (moves.records_of(request.store, each) for each in former if each.table):
         table, progress = observe_table(request, records)
-        if not (table and (state := progress.state) and state.commit) or any(state.tally.waiting.values()):
+        if not (table and (state := progress.state) and state.commit) or state.tally.has_waiting_keys:
             continue
         # A refill or a reset gives the table another writer, so the site's earlier ones count too.
         stores = frozenset(map(generations.store_of, state.cursors))

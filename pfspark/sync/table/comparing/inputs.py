@@ -18,7 +18,7 @@ from pfspark.spark.data.relation import Relation
 from pfspark.spark.graph.dag import rule
 from pfspark.sync.table.change_sets.batches import BatchReader, open_batches
 from pfspark.sync.table.comparing.recount import recount
-from pfspark.sync.table.comparing.scope import Scope, unless_unreadable
+from pfspark.sync.table.comparing.scope import ALL_ROWS, Scope, unless_unreadable
 from pfspark.sync.table.delta.fallbacks import try_read
 from pfspark.sync.table.delta.keyless import Multiset, pack_appended, read_multiset
 from pfspark.sync.table.delta.row_lookup import look_up_rows
@@ -91,7 +91,7 @@ def read_inputs(plan: Plan, scope: Scope) -> Inputs:
         known, state = observed.records.look_up(observed.state, keys, wanted, observed.listing.complete)
         records = observed.records.current(known, scope.changed, versions)
         if (unsent := _with_unsent_edits(plan, scope, records)) is None:
-            return read_inputs(plan, Scope(Relation.empty(struct(CHANGED)), is_full=True))
+            return read_inputs(plan, ALL_ROWS)
         scope = unsent
     else:
         known, state = observed.records.look_up(observed.state, keys, observed.tally.keys, observed.listing.complete)

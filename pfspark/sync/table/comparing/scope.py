@@ -39,6 +39,10 @@ class Scope:
     rows: ChangedRows | None = None
 
 
+_NO_KEYS = Relation.empty(struct(CHANGED))
+ALL_ROWS = Scope(_NO_KEYS, is_full=True)
+
+
 def choose_keys(plan: Plan) -> Scope:
     """Return which of the table's keys the pass compares with their records.
 
@@ -49,8 +53,8 @@ def choose_keys(plan: Plan) -> Scope:
         return _scope_without_key(plan)
     changed = _changed_keys(plan)
     if changed is None or plan.observed.request.is_full or plan.situation.is_recovery:
-        return Scope(changed or Relation.empty(struct(CHANGED)), is_full=True)
-    if not any(plan.observed.tally.waiting.values()):
+        return Scope(changed or _NO_KEYS, is_full=True)
+    if not plan.observed.tally.has_waiting_keys:
         return Scope(changed, is_full=False)
     if _revisits_waiting_keys(plan):
         return Scope(_with_waiting_keys(plan, changed), is_full=False)
@@ -59,17 +63,14 @@ def choose_keys(plan: Plan) -> Scope:
 
 def _scope_without_key(plan: Plan) -> Scope:
     """Return the scope for a table without a key: the rows that users have inserted and removed, still unread, or else all."""
-    observed, table, nothing = plan.observed, plan.observed.table, Relation.empty(struct(CHANGED))
-    if table is None or not _shows_changed_rows(plan):
-        return Scope(nothing, is_full=True)
-    unchanged = Scope(nothing, is_full=False, has_waiting_keys=not any(observed.tally.waiting.values()))
+    observed, table = plan.observed, plan.observed.table
+    if not (table and _shows_changed_rows(plan) and _is_cheaper_than_scan(plan, table)):
+        return ALL_ROWS
+    unchanged = Scope(_NO_KEYS, is_full=False, has_waiting_keys=not observed.tally.has_waiting_keys)
     if not observed.user_commits:
         return unchanged
-    if not (all(each.only_adds_rows for each in observed.user_commits) or _is_worth_a_recount(plan, table)):
-        return Scope(nothing, is_full=True)
-    if (rows := unless_unreadable(table, lambda: changed_rows(observed, table))) is None:
-        return Scope(nothing, is_full=True)
-    return replace(unchanged, rows=rows)
+    rows = unless_unreadable(table, lambda: changed_rows(observed, table))
+    return ALL_ROWS if rows is None else replace(unchanged, rows=rows)
 
 
 def _shows_changed_rows(plan: Plan) -> bool:
@@ -82,16 +83,19 @@ def _shows_changed_rows(plan: Plan) -> bool:
     # An interrupted pass may have sent some of the appended rows already.
     if any(each.writer == plan.writer.label for each in plan.incoming):
         return False
-    return not (any(observed.tally.waiting.values()) and _revisits_waiting_keys(plan))
+    return not (observed.tally.has_waiting_keys and _revisits_waiting_keys(plan))
 
 
-def _is_worth_a_recount(plan: Plan, table: UserTable) -> bool:
-    """Return whether only the rows that equal a removed one are counted again, after deletions from a table without a key.
+def _is_cheaper_than_scan(plan: Plan, table: UserTable) -> bool:
+    """Return whether reading the changes of a table without a key costs less than comparing all its rows.
 
-    For a small or an overwritten table, that costs more than to compare all rows. A waiting key may belong to any equal row.
+    After deletions, the rows that equal a removed one must be counted again. That does not pay for a small or an overwritten
+    table. It does not suffice if a key waits, because that may belong to any equal row.
     """
     observed = plan.observed
-    if any(observed.tally.waiting.values()) or not is_bulk(observed.tally.rows):
+    if all(each.only_adds_rows for each in observed.user_commits):
+        return True
+    if observed.tally.has_waiting_keys or not is_bulk(observed.tally.rows):
         return False
     return not (_is_feed_of_no_use(plan) or any(map(table.is_overwritten_by, observed.user_commits)))
 
@@ -107,7 +111,7 @@ def _changed_keys(plan: Plan) -> Relation | None:
     if not (table and observed.shows_all_edits):
         return None
     if not commits:
-        return Relation.empty(struct(CHANGED))
+        return _NO_KEYS
     return None if _is_feed_of_no_use(plan) else unless_unreadable(table, lambda: changed_keys(observed, table, plan.columns.key))
 
 

@@ -84,34 +84,38 @@ def overwriting_commits(table: UserTable, state: State, commits: Iterable[Logged
 
 
 def _other_log(table: UserTable, state: State, commits: Sequence[LoggedCommit]) -> Finding | None:
-    """Return None if the table's Delta log continues the one that the last pass saw, and otherwise what has replaced it.
-
-    Another table ID means that a user or the sync has created the table again, unless the log still has the recorded commit and a
-    later one explains the new ID. With the same ID, a lower version or another commit at the recorded version means that the
-    files were replaced with an older copy.
-    """
+    """Return None if the table's Delta log continues the one that the last pass saw, and otherwise what has replaced it."""
     recorded = state.commit
     assert recorded is not None
-    # Two tests for the recorded commit: by the history, and by the hash of its log file, which gives None if it is unavailable.
-    match, has_same_file = table.history.match(recorded), table.has_same_file(recorded, state.stamp)
     if table.detail.id != state.table_id:
         if table.detail.properties.get(CREATED_BY) == creator_after(state):
             return Finding(Change.UNFILLED) if table.is_unwritten else _OCCUPIED
         # In open-source Delta, CREATE OR REPLACE continues the log under a new ID, and a RESTORE can bring the old one back.
-        has_new_id = any(each.replaces_table or each.operation == "RESTORE" for each in commits)
-        return None if has_new_id and (match is Match.SAME if has_same_file is None else has_same_file) else RECREATED
+        explains_id = any(each.replaces_table or each.operation == "RESTORE" for each in commits)
+        return None if explains_id and _match(table, state) is Match.SAME else RECREATED
     if table.commit.version < recorded.version:
-        versions = f"is at version {table.commit.version}, but was at version {recorded.version}"
-        return Finding(Change.REWOUND, f"{versions}, so its files were replaced")
-    if has_same_file is None:
-        found = table.history.at(recorded.version)
-        has_moved = state.detail is not None and state.detail.location != table.detail.location  # that gives its files new times
-        has_same_file = match is not Match.OTHER or bool(has_moved and found and found.digest == recorded.digest)
-    if has_same_file or _has_lost_write(table, state):
+        sign = f"is at version {table.commit.version}, but was at version {recorded.version}"
+    elif _match(table, state) is Match.OTHER and not _has_lost_write(table, state):
+        sign = f"has another commit of version {recorded.version} than the last pass found"
+    else:
         return None
-    return Finding(
-        Change.REWOUND, f"has another commit of version {recorded.version} than the last pass found, so its files were replaced"
-    )
+    return Finding(Change.REWOUND, f"{sign}, so its files were replaced")
+
+
+def _match(table: UserTable, state: State) -> Match:
+    """Return whether the table's log has the commit that the state has recorded, or another one of that version.
+
+    The hash of the commit's file decides. If that is unavailable, the history does.
+    """
+    recorded = state.commit
+    assert recorded is not None
+    if (has_same_file := table.has_same_file(recorded, state.stamp)) is not None:
+        return Match.SAME if has_same_file else Match.OTHER
+    # Moving a table gives its files new times, so only the digest of the commit can still be compared.
+    has_moved = table.detail.id == state.table_id and state.detail and state.detail.location != table.detail.location
+    if has_moved and (found := table.history.at(recorded.version)) and found.digest == recorded.digest:
+        return Match.SAME
+    return table.history.match(recorded)
 
 
 def _has_lost_write(table: UserTable, state: State) -> bool:

@@ -239,7 +239,7 @@ def _applied_versions(observed: Observation) -> dict[str, int]:
     had.
     """
     applied, evaluator = dict(observed.cursors), observed.lookup.evaluator
-    if any(observed.tally.waiting.values()):
+    if observed.tally.has_waiting_keys:
         records = row_decisions.current_records(observed.records.stored_in(observed.state).node)
         # Each row has a writer (`origin`) and the number (`cn`) of its first version that is not written here.
         for row in evaluator.collect(row_checks.first_unwritten(records)).to_pylist():

@@ -242,7 +242,7 @@ def has_work(plan: Plan, holds: Holds) -> bool:
     # `searched_sets` is the digest of the folder in which the last pass failed to find the values of some rows, if it did.
     has_folder_changed = plan.incoming or plan.obsolete_sets or state.searched_sets not in ("", observed.listing.digest)
     has_definition_changed = plan.must_announce or (plan.may_write and plan.columns.missing) or _is_layout_due(plan, state)
-    may_release_keys = any(state.tally.waiting.values()) and state.options != plan.options_digest
+    may_release_keys = state.tally.has_waiting_keys and state.options != plan.options_digest
     holds_whole_table = any(each.subject for each in holds.current.values())  # such a hold is obsolete if there is a plan
     have_holds_changed = (
         holds.request or holds_whole_table or {*state.held} != {*holds.current} or _is_announcement_stale(observed)

@@ -62,6 +62,11 @@ class Tally:
     table_rows: int | None = None
     conflicts: int | None = None
 
+    @property
+    def has_waiting_keys(self) -> bool:
+        """Whether any key waits to be sent or written."""
+        return any(self.waiting.values())
+
 
 @dataclass(frozen=True, kw_only=True)
 class UnsentRebuild:
