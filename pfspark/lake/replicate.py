@@ -98,8 +98,8 @@ class Replicate:
             LakeError: If the schema cannot be listed, or the lake cannot be read or written. The next call resumes.
         """
         from pfspark.lake.editing.sync_site import open_site
-        from pfspark.sync.replicate.call import SchemaRequest
         from pfspark.sync.replicate.discovery import resolve_schema
+        from pfspark.sync.replicate.request import SchemaRequest
         from pfspark.sync.replicate.schema_sync import replicate
         from pfspark.sync.table.delta.keys import key_names
         from pfspark.sync.table.remedies import Commands, as_argument, key_options

@@ -3,7 +3,8 @@
 | Module | Job |
 |---|---|
 | `schema_sync` | The lock, the rounds and the watch around the calls |
-| `call` | One call: find the tables and their folders, and make their passes |
+| `call` | One call, from its `request` to its `call_result` |
+| `matching` | Which tables have which folders |
 | `member` | One table within a call: its recorded pass and its result |
 | `catch_up` | What a new or rejoined site still waits for |
 | `discovery` | The schema and its tables |

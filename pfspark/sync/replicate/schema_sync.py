@@ -16,7 +16,9 @@ from pfspark.sync.control.health import HealthRecorder, new_health, read_health,
 from pfspark.sync.control.options import Reports
 from pfspark.sync.control.supervision import delegate_reset, keep_watching
 from pfspark.sync.control.watch import Outcome, Rounds
-from pfspark.sync.replicate.call import CallResult, SchemaRequest, make_call
+from pfspark.sync.replicate.call import make_call
+from pfspark.sync.replicate.call_result import CallResult
+from pfspark.sync.replicate.request import SchemaRequest
 from pfspark.sync.replicate.results import CHANGES, TableResult, table_result
 from pfspark.sync.table.remedies import as_problem, completing_errors
 from pfspark.sync.table.table_sync import reporting_failures

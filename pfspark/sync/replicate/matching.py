@@ -1,0 +1,182 @@
+"""Match the tables of a schema with the folders of the lake. A *member* is a table that has a folder."""
+
+from __future__ import annotations
+
+import glob
+import logging
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from difflib import get_close_matches
+
+from pfspark.errors import PfsparkError
+from pfspark.model.units import did_you_mean
+from pfspark.sync.replicate import discovery
+from pfspark.sync.replicate.call_result import CallResult
+from pfspark.sync.replicate.catch_up import CatchUp
+from pfspark.sync.replicate.exclusions import matches
+from pfspark.sync.replicate.member import Member, Shared
+from pfspark.sync.replicate.missing_schema import may_have_existed
+from pfspark.sync.replicate.request import SchemaRequest
+from pfspark.sync.replicate.results import table_result
+from pfspark.sync.store import TableFolder
+from pfspark.sync.table.delta.user_table import NotDeltaError, open_table
+from pfspark.sync.table.remedies import completing_errors
+from pfspark.sync.table.request import Request
+from pfspark.sync.table.table_sync import reporting_failures
+
+logger = logging.getLogger(__name__)
+
+MISSPELLING_SIMILARITY = 0.75
+"""The least similarity of a name to the one that is suggested for it. One wrong letter in four reaches it."""
+
+
+def find_members(
+    request: SchemaRequest, listed: Sequence[str] | None, folders: Mapping[str, TableFolder], shared: Shared,
+    catch_up: CatchUp, pool: ThreadPoolExecutor, result: CallResult,
+) -> list[Member]:  # fmt: skip
+    """Return the selected tables that are ready for a pass, after giving them any folder that they lack.
+
+    Tables that must be skipped are reported in `result`. `listed` has the names in the schema, or is None if that does not exist.
+    A missing schema is created if it is to receive tables, but if it had tables before, that takes a refill or a reset: it may
+    only be unmounted.
+    """
+    site, schema, options = request.site, request.schema, request.options
+    result.unmatched, folders = _unmatched_exclusions(request, [*(listed or ()), *folders]), _selected(request, folders)
+    if listed is None and not (options.refill or options.reset) and may_have_existed(shared):
+        for name in folders:
+            refill = request.commands_for(name).repeat("--refill")
+            remedy = f"Mount or restore it. To create the table again if the schema is gone for good, {refill}"
+            result.add_problem(name, request.problem(name, f"the schema {schema.shown} does not exist", remedy))
+        return []
+    local = _local_names(request, listed or (), result)
+    if not catch_up.for_unknown_tables(has_tables=bool(local or folders)):  # otherwise any name may still arrive
+        _warn_about_unknown_names(request, local, folders, exists=listed is not None)
+    if listed is None and folders and (options.receives or options.refill) and not (options.dry_run or options.verify):
+        discovery.create_schema(site.tables.spark, schema)
+    unpaired = [name for name in local if name not in folders] if options.sends else []
+    examined = zip(unpaired, pool.map(lambda name: _examine(request, local[name], result), unpaired), strict=True)
+    new = {name: rows for name, rows in examined if rows is not None}
+    if _add_folders(request, new, folders, shared, catch_up, result):
+        folders, result.has_edits = _selected(request, site.table_folders()), True
+    # A directory that was dropped keeps the letter case under which it has records.
+    earlier = {name.lower(): name for name in (schema.name_in(each.target) for each in shared.of_tables)}
+    return [*_members(request, folders, earlier | local, result)]
+
+
+def _selected(request: SchemaRequest, folders: Mapping[str, TableFolder]) -> dict[str, TableFolder]:
+    """Return the folders of the tables that the call covers, by the tables' lower-case names."""
+    return {name: each for name, each in folders.items() if request.selects(name)}
+
+
+def _add_folders(
+    request: SchemaRequest, new: Mapping[str, int], folders: Mapping[str, TableFolder], shared: Shared, catch_up: CatchUp,
+    result: CallResult,
+) -> bool:  # fmt: skip
+    """Give each `new` table a folder, and this site a replica of each folder that it lacks. Return whether any was added.
+
+    A verification, a refill, a dry run and a site that has yet to catch up add none, and report these tables in `result`. `new`
+    has the row counts for a dry run.
+    """
+    options = request.options
+    unreplicated = {name: each.store.root for name, each in folders.items() if each.folder is None}
+    if options.verify or options.refill:
+        for name in (*new, *unreplicated):
+            remedy = request.commands_for(name).after_usual_call()
+            result.add_problem(name, request.problem(name, "it is not replicated yet", remedy))
+    elif options.dry_run:
+        result.by_table |= {name: table_result({"pulled": new.get(name, 0)}) for name in (*new, *unreplicated)}
+    elif new and (wait := catch_up.before_new_tables):
+        for name in new:
+            cause = f"it waits until this site has caught up with {wait.sites}, which may have a table of that name"
+            result.add_problem(name, request.problem(name, cause, catch_up.remedy(wait, request.commands_for(name))))
+    elif new or unreplicated:
+        shared.renew()
+        request.site.add_folders([*new], [*unreplicated.values()])
+        return True
+    return False
+
+
+def _local_names(request: SchemaRequest, listed: Sequence[str], result: CallResult) -> dict[str, str]:
+    """Return the selected names of the schema by their lower-case forms, without those that cannot be replicated."""
+    names: dict[str, str] = {}
+    for name in (each for each in listed if request.selects(each.lower())):
+        if request.schema.is_lake_table(name):
+            result.ignored[name] = "It is a part of the lake."
+        elif request.schema.is_hidden(name):
+            result.ignored[name] = "It is a hidden directory."
+        elif (other := names.setdefault(name.lower(), name)) != name:
+            remedy = f"Rename one of them, and then {request.commands.repeat()}"
+            cause = f"the directories {other} and {name} differ only in their letter case"
+            result.add_problem(name.lower(), request.problem(name, cause, remedy))
+    return {name: each for name, each in names.items() if name not in result.by_table}
+
+
+def _warn_about_unknown_names(
+    request: SchemaRequest, local: Collection[str], replicated: Collection[str], *, exists: bool
+) -> None:
+    """Log the arguments that match nothing, which are either misspelled or wait for the tables of another site."""
+    schema, see_tables, names = request.schema.shown, request.see_tables, {*local, *replicated}
+    if not (exists or names):
+        logger.warning("Schema %s does not exist, and no table of another site has arrived for it. %s", schema, see_tables)
+        return
+    # All sites pass the same keys, so a name is taken for a misspelling only if it resembles a new table that is given no key.
+    without_key = {*local} - {*replicated, *request.keys}
+    for name in (each for each in request.keys if request.selects(each) and each not in names):
+        hint = did_you_mean(name, get_close_matches(name, without_key, cutoff=MISSPELLING_SIMILARITY))
+        hint = hint or " That is expected if another site is still to send it."
+        logger.warning("Schema %s has no table %s to give a key.%s %s", schema, name, hint, see_tables)
+    for pattern in request.tables:
+        if not any(matches(each, pattern) for each in names):
+            logger.warning("No table of %s matches %s.%s %s", schema, pattern, did_you_mean(pattern, names), see_tables)
+
+
+def _unmatched_exclusions(request: SchemaRequest, names: Iterable[str]) -> dict[str, str]:
+    """Return a warning for each pattern of `exclude` that matches none of the schema's names."""
+    known, warnings = {*map(str.lower, names)}, {}
+    for pattern in (each for each in request.options.exclude if not any(matches(name, each) for name in known)):
+        bare = request.unqualified(pattern)
+        hint = f" Patterns have no schema, so it is read as {bare}." if bare != pattern.lower() else did_you_mean(pattern, known)
+        warnings[pattern] = f"No table of {request.schema.shown} matches the excluded pattern {pattern}.{hint}"
+    return warnings
+
+
+def _examine(request: SchemaRequest, name: str, result: CallResult) -> int | None:
+    """Check whether a name in the schema that has no folder yet is a Delta table that can be replicated.
+
+    If so, return its row count in a dry run, and 0 otherwise. If not, or if it cannot be read, note the reason in `result` and
+    return None.
+    """
+    shown = request.schema.show(name)
+    try:
+        with completing_errors(shown, request.commands_for(name.lower())), reporting_failures(f"Table {shown} cannot be read"):
+            try:
+                if table := open_table(request.site.tables.spark, request.schema.table(name)):
+                    return table.count_rows() if request.options.dry_run else 0
+                result.ignored[name] = "It is not a Delta table."
+            except NotDeltaError as error:
+                result.ignored[name] = str(error)
+    except PfsparkError as error:
+        result.add_problem(name.lower(), str(error))
+    return None
+
+
+def _members(
+    request: SchemaRequest, folders: Mapping[str, TableFolder], local: Mapping[str, str], result: CallResult
+) -> Iterator[Member]:
+    """Yield a `Member` for each folder of which this site has a replica, unless its table already has a result.
+
+    A table whose name is reserved here is reported as a problem instead. `local` maps lower-case names to their spelling here.
+    """
+    for name, each in sorted(folders.items()):
+        if name in result.by_table or each.folder is None:
+            continue
+        if not request.schema.can_have(name):
+            remedy = f"Leave it out of all your calls. For one, {request.commands.repeat('--exclude', glob.escape(name))}"
+            result.add_problem(name, request.problem(name, "another site has it, but its name is reserved here", remedy))
+            continue
+        of_table = Request(
+            each.store, request.schema.table(local.get(name, name)), request.keys.get(name), request.options,
+            request.commands_for(name), is_full=request.options.verify, is_policy_exempt=request.is_policy_exempt,
+            is_from_replicate=True,
+        )  # fmt: skip
+        yield Member(name, of_table, each.folder, each.creator, each.superseded)
