@@ -83,8 +83,8 @@ undetected["says"]
 # MAGIC %md
 # MAGIC ## The next message reveals the gap
 # MAGIC
-# MAGIC Every message includes its sender's CNSet, so PFS2 detects the gap when a second item arrives. It waits six hours before
-# MAGIC requesting backfill, in case the first message is only delayed.
+# MAGIC Every message includes its sender's CNSet, so PFS2 detects the gap when a second item arrives. It waits before requesting
+# MAGIC backfill, in case the first message is only delayed: six hours for a source in its own site, and twelve for any other.
 
 # COMMAND ----------
 
@@ -205,7 +205,7 @@ def read(table: str, as_of: int) -> DataFrame:
 RANGE = ["origin", "cn_min", "cn_max"]
 at_pfs4 = (F.col("store") == "PFS4") & (F.col("folder") == folder_id)
 state = read("state", round_with_gap).where(at_pfs4)
-received = state.where("entry = 'applied'").select(*RANGE)
+received = state.where("entry = 'applied'").select(*RANGE)  # a store applies each change when it receives it
 reported = state.where("entry = 'reported'").select(F.col("about").alias("peer"), *RANGE)
 received.orderBy(*RANGE).toPandas()
 
@@ -290,7 +290,7 @@ ranked_offers = offers.join(ranks, "peer").select(F.col("rank").alias("offer_ran
 better_offers = ranks.join(ranked_offers, F.col("offer_rank") < F.col("rank")).select("peer", *RANGE)
 requests_by_hand = sorted(subtract(offers, better_offers, ["peer", "origin"]).select("peer", *RANGE).collect())
 requests = read("backfill", round_after_backfill).where(at_pfs4).where("step = 'asked'")
-assert requests_by_hand == sorted(requests.select("of", *RANGE).collect())
+assert requests_by_hand == sorted(requests.select("of", *RANGE).collect())  # `of` is the peer that was asked
 requests_by_hand
 
 # COMMAND ----------
