@@ -128,7 +128,7 @@ def cnsets(title: str) -> dict[str, dict[str, str]]:
 
 spark.sql(f"INSERT INTO {tables['redmond']} VALUES ('shelf', 80)")
 replicate("redmond")
-lakes["paris"].run(flush=True)  # Paris is connected again
+lakes["paris"].run(flush=True)
 with_gap = cnsets("The batches of the table after the outage")
 with_gap
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 import os
 from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import contextmanager
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
@@ -61,8 +62,7 @@ class Rounds:
             ViolationError: If a round would violate an invariant.
         """
         context = self._context
-        context.runner.disconnected = frozenset(disconnected)
-        with round_progress.reporting(progress_display()):
+        with _disconnecting(context, disconnected), round_progress.reporting(progress_display()):
             result = context.runner.round(context.checked_time(now), dry_run=dry_run)
         warn_about_lost_posts(context, result)
         return result
@@ -127,7 +127,7 @@ class Rounds:
         context, until_now = self._context, until == NOW
         if flush and (until_quiet or not (until is None or until_now)):
             raise UsageError("A flush runs at the system time. Omit --until and --until-quiet, or --flush.")
-        context.runner.disconnected = frozenset(disconnected)
+        offline = frozenset(disconnected)
         end = _after_last_round(context, until) if isinstance(until, timedelta) else None if until_now else time_of(until)
         count, publisher = 0, RoundPublisher(context, publish)
 
@@ -138,9 +138,9 @@ class Rounds:
         if flush:
             context.runner.exchange.reset()
         results = context.runner.flush() if flush else context.runner.run(end, until_quiet, by_now=until_now, on_idle=when_idle)
-        display = progress_display()
+        display, may_wait = progress_display(), not (end or until_quiet or until_now or flush)
         while True:
-            with round_progress.reporting(display, may_wait=not (end or until_quiet or until_now or flush)):
+            with _disconnecting(context, offline), round_progress.reporting(display, may_wait=may_wait):
                 result = next(results, None)
             if result is None:
                 if flush:
@@ -183,6 +183,16 @@ class Rounds:
             "at": {name: json_records.format_time(at) for name, at in reader.at.items()}, "next_due": due,
             "converged": converged, "missing": missing, "edits": waiting, "in_flight": in_flight,
         }  # fmt: skip
+
+
+@contextmanager
+def _disconnecting(context: LakeContext, stores: Iterable[str]) -> Iterator[None]:
+    """Disconnect some stores in the rounds of a block. Syncs share the runner, and would lose their messages afterwards."""
+    earlier, context.runner.disconnected = context.runner.disconnected, frozenset(stores)
+    try:
+        yield
+    finally:
+        context.runner.disconnected = earlier
 
 
 def _warn_about_unsent(context: LakeContext) -> None:

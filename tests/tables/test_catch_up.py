@@ -70,6 +70,17 @@ def test_rejoined_site_that_has_its_tables_sends_its_edits_and_brings_no_deleted
 
 
 @pytest.mark.exhaustive
+@pytest.mark.parametrize("method", ["round", "run"])
+def test_site_is_disconnected_only_during_the_call_that_says_so(hosts, method):
+    eu, us = hosts
+    eu["t"].create(ROWS)
+    eu.replicate(keys=KEYS), us.replicate()
+    getattr(us.lake, method)("now" if method == "run" else None, disconnected=["us"])
+    eu["t"].sql("INSERT INTO $t VALUES (7, 'eu')"), eu.replicate()
+    assert us.replicate() == {"t": {"rows_written": 1}} and us.contents() == eu.contents()
+
+
+@pytest.mark.exhaustive
 def test_third_site_catches_up_while_the_table_is_written(hosts):
     eu, us = hosts
     eu["t"].create(ROWS), us["log"].create("SELECT 'us' AS v")
