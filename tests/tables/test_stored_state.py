@@ -19,7 +19,7 @@ STATE = {
 
 def test_generation_keeps_its_stored_keys():
     generation = Generation.model_validate(GENERATION)
-    assert generation.full_copy == "cd"
+    assert generation.full_copy == Generation(**generation.model_dump(by_alias=False)).full_copy == "cd"
     assert json.loads(generation.model_dump_json()) == GENERATION
 
 

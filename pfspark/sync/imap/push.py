@@ -58,7 +58,7 @@ class Push:
         self._appended: list[Decision] = []
 
     def run(self, pushes: Relation) -> None:
-        """Append the `plan.may_write`."""
+        """Append the `plan.pushes`."""
         sync, done = self._sync, 0
         for batch in self._batches(pushes):
             sync.intend([cast(Decision, row) for row, _ in batch])

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from collections import Counter
-from typing import Annotated, NamedTuple
-
-from pydantic import BeforeValidator, PlainSerializer
+from typing import NamedTuple
 
 from pfspark.query.syncs.sync_health import TableFacts
 from pfspark.sync.control.options import Counts, Reports
 from pfspark.sync.tree.sync_pass import COUNTS
+
+StoredNotice = tuple[str, int]
+"""The text of a notice, and its number of rows."""
 
 
 class Notice(NamedTuple):
@@ -28,13 +29,10 @@ class Notice(NamedTuple):
         """The cause and the remedy, without the last period."""
         return f"{self.cause}. {self.remedy}" if self.remedy else self.cause
 
-
-StoredNotice = Annotated[
-    Notice,
-    BeforeValidator(lambda stored: Notice(stored[0], rows=stored[1])),
-    PlainSerializer(lambda notice: [notice.text, notice.rows]),
-]
-"""A notice in JSON, where all releases expect its text and its number of rows."""
+    @property
+    def stored(self) -> StoredNotice:
+        """The form in which a state keeps it."""
+        return self.text, self.rows
 
 
 class PassLog:

@@ -64,7 +64,7 @@ def add_parts(plan: Plan, state: State, log: PassLog) -> State:
     log.report(*(Notice(f"it follows its source without {each}", describe) for each in omitted))
     followed = {part: value for part, value in alteration.source.digests().items() if part not in failed}
     kept = {part: value for part, value in alteration.inherited.items() if part in failed or not is_followed(part)}
-    return store_altered(plan.observed, state.with_source_followed(kept | followed, [*failed.values()]))
+    return store_altered(plan.observed, state.with_source_followed(kept | followed, [each.stored for each in failed.values()]))
 
 
 def _untrusted(alteration: Alteration, plan: Plan) -> Iterator[str]:

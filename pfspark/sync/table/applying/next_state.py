@@ -62,7 +62,7 @@ def next_state(plan: Plan, decisions: Decisions, held: Held, notices: Sequence[N
         sends_deletions=sends_deletions or any(each.sends_deletions for each in earlier),
         is_feed_advised=any(each.is_feed_advised for each in earlier) or bool(table and plan.columns.key and not table.has_feed),
         known=decisions.known_rows + totals.shown_edits + totals.written,
-        notices=[*notices],
+        notices=[each.stored for each in notices],
     )
     if plan.alteration:
         state = state.about_to_alter(plan.alteration.inherited, plan.alteration.changes)

@@ -61,9 +61,10 @@ def standing_notices(plan: Plan, state: State | None) -> Iterator[Notice]:
     if state:
         yield from _edits_of_receiver(plan.observed, state)
     yield from _folder_notices(plan)
-    yield from _missing_successors(plan, state) if state and plan.may_write else ()
-    yield from state.notices if state else ()
-    yield from state.layout_notices if state and plan.may_write else ()
+    if state:
+        yield from _missing_successors(plan, state) if plan.may_write else ()
+        stored = [*state.notices, *(state.layout_notices if plan.may_write else ())]
+        yield from (Notice(text, rows=rows) for text, rows in stored)
 
 
 def _edits_of_receiver(observed: Observation, state: State) -> Iterator[Notice]:

@@ -16,7 +16,7 @@ from collections.abc import Iterable, Mapping
 from pydantic import BaseModel, Field
 
 
-class Generation(BaseModel, frozen=True, serialize_by_alias=True):
+class Generation(BaseModel, frozen=True, serialize_by_alias=True, validate_by_name=True):
     """A reseed. The change sets from before a folder's first reseed have no generation.
 
     Attributes:

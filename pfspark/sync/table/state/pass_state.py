@@ -23,7 +23,7 @@ from pfspark.sync.table.change_sets.manifests import Manifest, SharedVersion
 from pfspark.sync.table.delta.history import Commit
 from pfspark.sync.table.delta.layouts import Layout
 from pfspark.sync.table.delta.user_table import Detail, Known, UserTable
-from pfspark.sync.table.notices import Notice, StoredNotice
+from pfspark.sync.table.notices import StoredNotice
 from pfspark.sync.table.rows import columns
 from pfspark.sync.table.rows.checksums import Checksum
 from pfspark.sync.table.state.bases import Base
@@ -392,7 +392,7 @@ class State(TablePosition, FolderPosition, PassSummary):
         """Return the state that follows the ALTER statements of its `pending_layout`, which have changed the properties."""
         return replace(self._next(), pending_layout=None, detail=None)
 
-    def with_source_followed(self, inherited: dict[str, str], notices: list[Notice]) -> State:
+    def with_source_followed(self, inherited: dict[str, str], notices: list[StoredNotice]) -> State:
         """Return the state that follows the statements for the parts in `altering`. `notices` describe those that have failed."""
         return replace(self._next(), inherited=inherited, altering={}, layout_notices=notices, detail=None)
 
