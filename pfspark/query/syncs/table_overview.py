@@ -85,15 +85,18 @@ def _without_a_pass(schema: Health, status: JsonRecord) -> Iterator[tuple[str, J
     undated = {"problem": str(Problem.SKIPPED), "since": None, "age_s": None}
     skipped = next((each for each in status.get("problems", ()) if each["problem"] == Problem.SKIPPED), undated)
     for name, text in schema.call.problems.items() if schema.call else ():
-        explanation = text.removeprefix(f"Table {_name_in(schema, name)}: ")
-        yield name, skipped | {"count": 1, "says": f"{Problem.SKIPPED}: {explanation}"}
+        yield name, skipped | {"count": 1, "says": f"{Problem.SKIPPED}: {_without_name(text, schema, name)}"}
 
 
 def _overdue_erasures(schema: Health) -> Iterator[tuple[str, JsonRecord]]:
     """Yield the name and the problem of each table whose erasure is overdue. The schema may exclude it."""
     for name, each in schema.sweeps.overdue.items() if schema.sweeps else ():
-        explanation = each.problem.removeprefix(f"Table {_name_in(schema, name)}: ")
-        yield name, sync_health.problem_record(Problem.OVERDUE, 1, each.since, explanation)
+        yield name, sync_health.problem_record(Problem.OVERDUE, 1, each.since, _without_name(each.problem, schema, name))
+
+
+def _without_name(problem: str, schema: Health, table: str) -> str:
+    """Return a stored problem without the name with which it begins, because the record has a column for that."""
+    return problem.removeprefix(f"Table {_name_in(schema, table)}: ")
 
 
 def _name_in(schema: Health, table: str) -> str:

@@ -204,7 +204,7 @@ def delegate_reset(store: Store, name: str, options: Options, reports: Reports) 
     if health.reset.error:
         raise RefusedError(f"The running sync could not make the {subject}. {health.reset.error}")
     if health.reset.totals["unkept"]:
-        reasons = (each.skip_reason for each in health.passes.values() if each.skipped)
+        reasons = (each.skip_reason.removeprefix(f"{store.root_path}: ") for each in health.passes.values() if each.skipped)
         reports.left_out(store.root_path, next(reasons, "see the log of the running sync"))
     reports.on_pass(counts := {store.root_path: health.reset.totals})
     return counts

@@ -112,7 +112,7 @@ def _delegate(request: SchemaRequest, reports: Reports) -> dict[str, TableResult
     syncs = sync_health.read(request.site.runner.last_snapshot(), org=request.site.org, store=request.site.name)
     parent = sync_id(request.site, request.schema.target)
     targets = {request.schema.name_in(each.target).lower(): each.target for each in syncs if each.parent == parent}
-    collecting = reports._replace(left_out=lambda path, reason: notices.append(reason.removeprefix(f"{path}: ")))
+    collecting = reports._replace(left_out=lambda _, reason: notices.append(reason))
     for name, store in selected.items():
         notices.clear()
         shown = request.schema.show(name)
