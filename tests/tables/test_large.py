@@ -98,8 +98,9 @@ def test_first_copy_scans_its_source_twice_and_an_updated_row_takes_few_jobs(hos
 
 
 @pytest.mark.exhaustive
-def test_keys_of_a_base_conflict_move_and_get_records_once_it_is_replaced(copies, decoded, tmp_path):
+def test_keys_of_a_base_conflict_move_and_get_records_once_it_is_replaced(copies, decoded, low_thresholds, tmp_path):
     a, b = first_copy(copies, "id")
+    low_thresholds(FEW_ROWS=4)  # more keys get one range, which spans all batches
     a.sql("UPDATE $t SET v = 'a' WHERE id = -35", "INSERT INTO $t VALUES (99, NULL, 'a')"), a.send()
     b.sql("UPDATE $t SET v = 'b' WHERE id = -35", "DELETE FROM $t WHERE id = 39")
     assert (b.send(), a.sync()) == (
