@@ -49,7 +49,7 @@ class CallResult:
             self.verified[member.sync_id] = outcome.verified
 
     def add_sweeps(self, sweeps: Sweeps, *, has_edits: bool) -> None:
-        """Add each overdue erasure to the problem of its table, which the call may not cover."""
+        """Add each overdue erasure to the problem of its table, even if the call does not select that table."""
         self.has_edits |= has_edits
         for name, overdue in sweeps.overdue.items():
             of_table = self.by_table.setdefault(name, table_result())

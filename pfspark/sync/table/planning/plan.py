@@ -107,11 +107,12 @@ class Plan:
     def incoming(self) -> list[Manifest]:
         """The change sets that the pass must process, because the records do not include them.
 
-        Besides those of other sites, these are the table's own if a pass was interrupted after sending, or if records were lost.
+        These are the table's own if a pass was interrupted after sending, or if records were lost. If the pass `reads_others`,
+        they include those of other sites.
         """
         state, cursors = self.observed.state, self.observed.cursors
-        # `follows(cursors)` is true for a change set that has not been fully processed yet.
         own = [each for each in self.writer.change_sets if self.situation.is_recovery or each.follows(cursors)]
+        # A change set that follows lost ones is applied without advancing the cursor, so the state remembers it by its ID.
         past_gaps = (each for each in self.arrivals.past_gaps if not (state and each.id in state.past_gaps))
         return [*own, *self.arrivals.ready, *past_gaps] if self.reads_others else own
 

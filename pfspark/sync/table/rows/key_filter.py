@@ -53,7 +53,7 @@ class KeyFilter:
         if not self.many_keys or identity.integer_key is None:
             return rows
         keys = union_all(*(each.frame(rows.sparkSession).select("key") for each in self.many_keys))
-        # The column may have been widened since the rows were stored. Null counts as 0 on both sides.
+        # A key starts with a separator. It is no integer if the column has been widened since. Null counts as 0 on both sides.
         wanted = keys.selectExpr("coalesce(try_cast(substr(key, 2) AS BIGINT), 0) AS wanted")
         return rows.join(F.broadcast(wanted), F.expr(f"coalesce({identity.integer_key}, 0) = wanted"), "left_semi")
 

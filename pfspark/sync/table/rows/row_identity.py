@@ -99,14 +99,16 @@ class RowIdentity:
     def decoded_key(self) -> dict[int, str]:
         """Return SQL that decodes each key column from the column `key`, by the column's position in the schema.
 
-        All values are null if the key had a null column (`NULL_KEY`).
+        This is the inverse of `key`, which writes each value after a separator: `/4555/7` stands for ('EU', 7). Strings are
+        hexadecimal there, times are in UTC, and floats are doubles. All values are null if the key had a null column.
         """
         decoded = {}
         for position, (index, field) in enumerate(self.key_fields.items(), 1):
             text, kind = f"get(split(key, '{_SEPARATOR}'), {position})", field.dataType
             value = f"unhex({text})" if isinstance(kind, T.StringType | T.BinaryType) else text
             value = f"concat({value}, 'Z')" if isinstance(kind, T.TimestampType) else value
-            decoded[index] = f"CAST({f'CAST({value} AS DOUBLE)' if isinstance(kind, FLOATS) else value} AS {sql_type(kind)})"
+            value = f"CAST({value} AS DOUBLE)" if isinstance(kind, FLOATS) else value
+            decoded[index] = f"CAST({value} AS {sql_type(kind)})"
         return decoded
 
 

@@ -187,7 +187,7 @@ class Records:
 
         That list is stored under the pair's ID with `BASE_SUFFIX` appended.
         """
-        self.tables.writer.delete(TABLE_RECORDS, f"{in_list('pair', [self.pair, self.pair + BASE_SUFFIX])} AND {condition}")
+        self.tables.writer.delete(TABLE_RECORDS, f"{in_list('pair', [self.pair, self.pair + BASE_SUFFIX])} AND ({condition})")
 
     def remove_obsolete(self, state: State) -> None:
         """Clean up the stored records after a pass has written `state`, if that is due.
