@@ -82,6 +82,7 @@ class CatchUp:
     def remedy(self, wait: Wait, commands: Commands) -> str:
         """Return the sentences that say how a wait ends, without the last period."""
         if unreachable := [each for each in wait.stores if each in self._unreachable]:
-            cause = f"Site {' and '.join(unreachable)} cannot be reached. To see why, {commands.of_lake('status')}"
-            return f"{cause}. If it is gone for good, pass --no-wait once, which can bring deleted rows back"
+            cause = f"Site {' and '.join(unreachable)} cannot be reached"
+            if_gone = "If it is gone for good, pass --no-wait once, which can bring deleted rows back"
+            return f"{cause}. {if_gone}. To see why it cannot be reached, {commands.of_lake('status')}"
         return keep_replicating(commands)
