@@ -412,7 +412,7 @@ class State(TablePosition, FolderPosition, PassSummary):
         return rewritten._with_merged(self.tally.keys, stored=self.tally.keys)
 
     def with_recent_records_merged(self, records: int) -> State:
-        """Return the state that follows a copy of the current `records` after the `merged_after`."""
+        """Return the state that follows a copy of the current `records` of the steps above `merged_after`."""
         return self._next()._with_merged(records, stored=self.tally.stored - self.tally.recent + records)
 
     def retired(self, drop: Generation, *, incarnation: int, after_step: int) -> State:

@@ -221,7 +221,7 @@ class Records:
         return rewritten
 
     def _merge_recent(self, state: State) -> State:
-        """Append a copy of the current records that follow the `merged_after`, and return the state that has it."""
+        """Append a copy of the current records of the steps above `merged_after`, and return the state that has it."""
         recent = self.stored_in(state).where(lambda column: column("step") > state.merged_after).fetched()
         merged = self.evaluator.run(row_decisions.current_records(recent.node))
         following = state.with_recent_records_merged(merged.estimated_rows)
