@@ -37,7 +37,7 @@ groups:
       - alert: PfsparkSyncHeldDeletions
         expr: pfspark_sync_problem_seconds{problem="held"} > 900
         annotations:
-          summary: "The sync of {{ $labels.target }} at {{ $labels.store }} holds deletions. Run `pfspark syncs held`."
+          summary: "The sync of {{ $labels.target }} at {{ $labels.store }} holds changes. Run `pfspark syncs held`."
       - alert: PfsparkSyncSkippedEntries
         expr: pfspark_sync_problem_seconds{problem="skipped"} > 86400
         annotations:
@@ -54,6 +54,10 @@ groups:
         expr: pfspark_table_lag_seconds > 3600
         annotations:
           summary: "Table {{ $labels.target }} at {{ $labels.store }} lacks a change that is an hour old. Run `pfspark syncs list`."
+      - alert: PfsparkTableConflicts
+        expr: pfspark_table_conflicts > 0
+        annotations:
+          summary: "Changes of table {{ $labels.target }} at {{ $labels.store }} have lost a conflict. Run `pfspark tables conflicts`."
       - alert: PfsparkSyncsUnknown
         expr: pfspark_sync_problems unless pfspark_sync_problem_seconds
         for: 15m

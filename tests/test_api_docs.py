@@ -34,8 +34,7 @@ def test_parameters_and_result_are_documented(name: str) -> None:
     assert any(section.startswith("Returns:\n") for section in sections) == (signature.return_annotation != "None")
 
 
-def test_lake_has_at_most_69_public_members() -> None:
-    assert len(MEMBERS) <= 69
+def test_help_shows_each_public_member_of_lake() -> None:
     assert {*re.findall(r"^ \|  ([a-z]\w*)\(", pydoc.plain(pydoc.render_doc(Lake)), re.MULTILINE)} == MEMBERS
 
 

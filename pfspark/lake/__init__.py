@@ -24,6 +24,7 @@ from pfspark.aliases import accepts_released_keywords
 from pfspark.errors import PfsparkError
 from pfspark.lake.configuration.directory import Directory
 from pfspark.lake.configuration.organizations import Organizations
+from pfspark.lake.conflicts import TableConflicts
 from pfspark.lake.context import LakeContext
 from pfspark.lake.diagnostics import Diagnostics
 from pfspark.lake.exports import Exports
@@ -75,7 +76,7 @@ _STATUS_ERRORS = (PfsparkError, OSError, *SPARK_ERRORS)
 class Lake(
     Directory, Organizations, Folders, Replicas, Items, Imports, Exports, Rounds, DataFrameQueries, RecordQueries, Sql,
     HostQueries, Diagnostics, WhatIf, Maintenance, Restores, Submission, Documents, Sync, Search, Undeletion,
-    Publishing, Replicate, Switchover, WithFormerMembers,
+    Publishing, Replicate, TableConflicts, Switchover, WithFormerMembers,
 ):  # fmt: skip
     """A set of Delta tables that holds the replication state of one or more organizations.
 

@@ -1,4 +1,4 @@
-"""The `Lake` methods that replicate a schema and list the conflicts of a table. `pfspark.sync` does the work."""
+"""The `Lake` method that replicates a schema. `pfspark.sync` does the work."""
 
 from __future__ import annotations
 
@@ -7,8 +7,6 @@ import os
 from collections.abc import Callable, Iterable, Mapping
 from datetime import timedelta
 from typing import Any, Literal
-
-from pyspark.sql import DataFrame
 
 from pfspark.errors import UsageError
 from pfspark.lake.context import LakeContext
@@ -21,7 +19,7 @@ logger = logging.getLogger(__name__)
 
 
 class Replicate:
-    """The methods of `Lake` for the tables of a schema."""
+    """The method of `Lake` for the tables of a schema."""
 
     _context: LakeContext
 
@@ -34,8 +32,8 @@ class Replicate:
         tables: str | Iterable[str] = (),
         store: str | None = None,
         folder: str | None = None,
-        direction: str = "both",
-        delete: bool = True,
+        direction: str | None = None,
+        delete: bool | None = None,
         max_delete: int | None = None,
         verify: bool = False,
         reset: bool = False,
@@ -53,22 +51,23 @@ class Replicate:
     ) -> dict[str, Any]:
         """Keep the Delta tables of a schema equal to those of the other sites: receive, make a pass over each table, and send.
 
-        Call it on a schedule at each site. See `pfspark docs replicate`.
+        Call it on a schedule at each site. A call that omits `tables`, `exclude`, `folder`, `direction`, `delete` or `max_delete`
+        does no more than this site's earlier calls did. See `pfspark docs replicate`.
 
         Args:
             schema: A schema of a catalog, or a directory whose subdirectories are Delta tables.
             keys: The key column or columns of tables that are new to their folders, or False for none. Without an entry, the
                 table property `pfspark.key` applies, and then the catalog's primary key. Otherwise the table has no key.
-            exclude: Patterns for the tables to leave out, such as `tmp_*`.
-            tables: Patterns that limit the call to some tables.
+            exclude: Patterns for the tables to leave out, such as `tmp_*`. One that has never replicated here stays local.
+            tables: Patterns that limit the call to some tables. An exact name starts a table that an earlier call has excluded.
             store: Store at which the edits are made. Optional if the lake has only one.
-            folder: Path of the folder that has a subfolder for each table. Defaults to `/` and the last part of the schema's
-                name. It is created if necessary.
+            folder: Path of the folder that has a subfolder for each table. Defaults to that of the earlier calls, or else to
+                `/` and the last part of the schema's name. It is created if necessary.
             direction: `"send"` only sends this site's changes, `"receive"` only writes those of the others, and `"both"` does
-                both. `"pull"` and `"push"` are other names for the first two.
-            delete: Whether deletions are replicated.
+                both. `"pull"` and `"push"` are other names for the first two. Defaults to both, unless all earlier calls had one.
+            delete: Whether deletions are replicated. Defaults to True, unless all earlier calls had False.
             max_delete: Hold the deletions of a table that has more than this many, if they are also over half of its rows.
-                Defaults to 100.
+                Defaults to 100, unless all earlier calls had less.
             verify: Instead of replicating, compare every row with the folder's versions. This repairs nothing.
             reset: Merge the selected `tables` with the replicated rows. Rows that only they have are sent to the other sites.
             reseed: Make the selected `tables`, with their columns and keys, the content of their folders.
@@ -83,12 +82,13 @@ class Replicate:
             on_pass: Called with the result of each call.
             refill: Replace the rows and columns of the selected `tables` with the replicated ones. This sends nothing.
             erase_within: The time after which deleted and overwritten values are in no file of any site's lake, or False to end
-                that. It is stored for all sites and later calls. See `pfspark docs erasure`.
+                that. It is stored for all sites and later calls, and is 60 days until a call sets it. See `pfspark docs erasure`.
 
         Returns:
-            For each table's name in lower case, its `rows_sent`, `rows_written`, `deletions_sent`, `rows_removed` and `problem`,
-            which is None or a message. A verified table also has its `checksum` and the number of `differing` keys. A refilled
-            one counts its discarded rows as removed, and has the `previous_version` that still has them.
+            For each table's name in lower case, its `rows_sent`, `rows_written`, `deletions_sent`, `rows_removed`, new
+            `conflicts` and `problem`, which is None or a message. A verified table also has its `checksum` and the number of
+            `differing` keys. A refilled one counts its discarded rows as removed, and has the `previous_version` that still
+            has them.
 
         Raises:
             UsageError: If a value is invalid, or the store is unknown or must be named.
@@ -99,19 +99,20 @@ class Replicate:
         """
         from pfspark.lake.editing.sync_site import open_site
         from pfspark.sync.replicate.discovery import resolve_schema
+        from pfspark.sync.replicate.permissions import Choices, Permissions
         from pfspark.sync.replicate.request import SchemaRequest
         from pfspark.sync.replicate.schema_sync import replicate
         from pfspark.sync.table.delta.keys import key_names
         from pfspark.sync.table.remedies import Commands, as_argument, key_options
 
         options = Options(
-            direction, patterns(exclude), delete, False, max_delete, dry_run, reset, watch, rounds or not watch, wait,
-            reseed=reseed, verify=verify, refill=refill,
+            "both" if direction is None else direction, patterns(exclude), delete is None or delete, False, max_delete, dry_run,
+            reset, watch, rounds or not watch, wait, reseed=reseed, verify=verify, refill=refill,
         )  # fmt: skip
         if options.is_repair and not patterns(tables):
             raise UsageError("--reset, --reseed and --refill replace rows. Name the tables with --table.")
         limit = erase_within if erase_within is None or erase_within is False else parse_wait(erase_within)
-        named = {name.lower(): key_names(key) for name, key in (keys or {}).items()}
+        named = {name.lower(): columns for name, key in (keys or {}).items() if (columns := key_names(key)) is not None}
         resolved = resolve_schema(self._context.tables, schema)
         site = open_site(self._context, org, store, f"/{escape_name(resolved.name)}" if folder is None else folder)
         call = optional(store=store, folder=folder, org=org, policy_exempt=policy_exempt)
@@ -119,36 +120,19 @@ class Replicate:
             ("replicate", as_argument(resolved.shown, resolved.path, resolved.parts), *call), site.tables.where, options,
             of_schema=(*optional(table=patterns(tables), exclude=options.exclude), *key_options(named)),
         )  # fmt: skip
-        request = SchemaRequest(site, resolved, named, patterns(tables), options, policy_exempt, commands, limit)
+        choices = Choices(
+            tables=tuple(each.lower() for each in patterns(tables)),
+            exclude=frozenset(form for each in options.exclude for form in (each.lower(), resolved.unqualified(each))),
+            keys=named,
+            direction=direction and options.direction,
+            delete=delete,
+            max_delete=max_delete,
+        )
+        permissions = Permissions(choices, options)
+        request = SchemaRequest(site, resolved, permissions, policy_exempt, commands, limit, names_folder=folder is not None)
         return replicate(
             request,
             Reports.of(lambda _name, problem: logger.warning("%s", problem), progress, None),
             on_pass or (lambda results: None),
             runs_rounds=rounds,
         )
-
-    def table_conflicts(self, table: str | os.PathLike[str], *, org: str | None = None) -> DataFrame:
-        """Return the versions of a replicated table's rows that have lost a conflict, until somebody changes the row again.
-
-        Args:
-            table: Name or path of the table, as `pfspark tables` shows it. Its last part is enough if that is unique.
-            org: Organization name. Needed only if several organizations have a table of that name.
-
-        Returns:
-            The table's columns, followed by `_store` (the site at which the version was made), `_at` (the time of its commit) and
-            `_deleted`. A deletion has only its key columns.
-
-        Raises:
-            UsageError: If no replicated table has that name, or several do.
-        """
-        from pfspark.query.syncs import sync_health, table_overview
-        from pfspark.sync.table.conflicts import row_conflicts
-
-        context, snapshot = self._context, self._context.tables.recent_snapshot()
-        syncs = sync_health.read(snapshot, **({} if org is None else {"org": context.resolve_org(org)}))
-        found = table_overview.find(snapshot, syncs, os.fspath(table))
-        assert found.table is not None
-        if found.table.passed_at is None:
-            raise UsageError(f"Table {table_overview.name_of(found)} has not been replicated yet, so it has no conflicts.")
-        with context.pinned():
-            return row_conflicts(context.lookup(None, found.org), found.org, found.store, found.table.folder, found.folder)

@@ -11,6 +11,7 @@ from pyspark.sql import DataFrame
 
 from pfspark.documents.walking import Tree, root_error
 from pfspark.errors import ImapError
+from pfspark.lake.conflicts import list_conflicts
 from pfspark.lake.context import LakeContext
 from pfspark.model.command_lines import optional
 from pfspark.storage import locations
@@ -237,7 +238,7 @@ class Sync:
 
         Returns:
             For the folder's path, the numbers of rows that were `pulled` (sent), `pushed` (written), `known`, `deleted` (sent as
-            deletions), `expunged` (removed from the table) and `unkept` (left out).
+            deletions), `expunged` (removed from the table) and `unkept` (left out), and of the new `conflicts` if there are any.
 
         Raises:
             UsageError: If a value is invalid, the store or folder is unknown, the key is missing or unsuitable, the table is not
@@ -248,7 +249,9 @@ class Sync:
             LakeError: If the table or the lake cannot be read or written. The next call resumes.
         """
         from pfspark.lake.editing.sync_store import open_store
+        from pfspark.query.syncs.call_limits import Grant
         from pfspark.sync.control.supervision import delegate_reset, starting
+        from pfspark.sync.replicate.table_sweep import sweep_after_pass
         from pfspark.sync.table.delta.keys import key_names
         from pfspark.sync.table.delta.user_table import TableName
         from pfspark.sync.table.remedies import Commands, as_argument
@@ -265,15 +268,17 @@ class Sync:
             opened = open_store(self._context, org, store, folder, options)
         argument = as_argument(name.shown, name.path, locations.split_schema(name.sql))
         call = "sync", argument, "--as", "table", "--store", store, "--folder", folder
-        commands = Commands((*call, *optional(org=org, policy_exempt=policy_exempt)), tables.where, options, key=names)
-        request = Request(opened, name, names, options, commands, full or verify, policy_exempt)
+        call_options, usual = optional(org=org, policy_exempt=policy_exempt), Grant(direction="pull", delete=False)
+        commands = Commands((*call, *call_options), tables.where, options, key=names, usual=usual)
+        request = Request(opened, name, names, options, commands, full or verify, policy_exempt, is_keyless=names == ())
         if verify:
             return verify_table(request, reports)
         is_delegable = not reseed or names is None  # a request has no key
-        return (delegate_reset(opened, name.sql, options, reports) if is_delegable else None) or synchronize(request, reports)
+        delegated = delegate_reset(opened, name.sql, options, reports) if is_delegable else None
+        return delegated or synchronize(request, reports, sweep_after_pass)
 
     def row_conflicts(self, store: str, folder: str, *, org: str | None = None) -> DataFrame:
-        """Return the versions of a synchronized table's rows that have lost a conflict, until somebody changes the row again.
+        """Return the versions of a synchronized table's rows that have lost a conflict, until it is settled.
 
         Args:
             store: Store whose items are read.
@@ -288,12 +293,10 @@ class Sync:
             UsageError: If the store or folder is unknown, or the folder has no table.
             RefusedError: If the store has no replica of the folder, or belongs to another host.
         """
-        from pfspark.sync.table.conflicts import row_conflicts
-
         context = self._context
         with context.pinned():
             org = context.resolve_org(org, store)
-            return row_conflicts(context.lookup(None, org), org, store, context.resolve_folder(org, store, folder), folder)
+            return list_conflicts(context, org, store, context.resolve_folder(org, store, folder), folder)
 
 
 def _synchronize(

@@ -67,14 +67,15 @@ class Syncs:
                 shared = {"kind": "held_deletion", "org": health.org, "store": health.store, "target": health.target}
                 shared["list"] = _list_id(health, max(counts))
                 for row in self._evaluator.records(rows, ["direction", "path", "name", "deletion"]):
-                    subject = health.holds[row["direction"]].subject if row["direction"] in health.holds else ""
-                    yield shared | ({"subject": subject} if subject else {}) | {
+                    hold = health.holds.get(row["direction"])
+                    described = {"subject": hold.subject, "effects": holds.effects_of(row["direction"], hold)} if hold else {}
+                    yield shared | {name: text for name, text in described.items() if text} | {
                         "direction": row["direction"], "folder": row["path"], "name": row["name"], "since": format_time(row["at"])
                     }  # fmt: skip
 
     @scoped
     def approve(self, list_id: str) -> int:
-        """Let the sync's next pass apply the deletions of a list. The other sites then apply them too.
+        """Let the sync's next pass carry out what a list holds. The `effects` of its records from `held` say what that does.
 
         Args:
             list_id: The `list` of the records from `held`. Deletions that were held since then stay held.
@@ -89,11 +90,14 @@ class Syncs:
 
     @scoped
     def reject(self, list_id: str) -> int:
-        """Let the sync's next pass undo the deletions of a list. The argument, result and errors are those of `approve`."""
+        """Reject what a list holds. That undoes deletions, but for a held replacement it replaces the other sites' tables.
+
+        The `effects` of the list's records say what it does. The argument, result and errors are those of `approve`.
+        """
         return self._decide(list_id, Command.REJECT)
 
     def subject_of(self, list_id: str) -> str | None:
-        """Return the drop, the rebuild or the replacement of a table that a list holds, or None if it holds single deletions."""
+        """Return what a list holds of a table as a whole, such as its drop, or None if it holds single deletions."""
         of_sync = (each for health in self._all() if list_id.startswith(health.id) for each in health.holds.values())
         return next((each.subject for each in of_sync if each.subject), None)
 

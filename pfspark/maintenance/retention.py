@@ -6,7 +6,7 @@ from pyspark.sql import Column, DataFrame, Window
 from pyspark.sql import functions as F
 
 from pfspark import cnset
-from pfspark.model.constants import DELETED_ITEM_RETENTION, LIVE, TRANSFER_REFUSALS, Action
+from pfspark.model.constants import BATCH_RETENTION, DELETED_ITEM_RETENTION, LIVE, ROW_BATCH, TRANSFER_REFUSALS, Action
 from pfspark.model.keys import CHANGE_KEY, EDIT_KEY, FOLDER_KEY, OBJECT_KEY, ORIGIN_KEY, REPLICA_KEY
 from pfspark.query.items import refused_posts
 from pfspark.rules import blocks, items, state
@@ -58,9 +58,11 @@ def retained(changes: DataFrame, *, policies: DataFrame, folders: DataFrame) -> 
     """Return the body hashes of the versions that are within their retention period.
 
     For a version that another one supersedes, the period is at least the retained history, and starts at the time of its
-    first successor. For any other, such as the last version of a deleted item, it starts with the item's last change.
+    first successor. For any other, such as the last version of a deleted item, it starts with the item's last change. A
+    batch of a table's rows may have values that must be erased, so its period is short.
     """
-    versions = changes.select(*OBJECT_KEY, "origin", "cn", "hash", F.max("at").over(Window.partitionBy(*OBJECT_KEY)).alias("at"))
+    last_change, is_batch = F.max("at").over(Window.partitionBy(*OBJECT_KEY)), F.array_contains("properties.name", ROW_BATCH)
+    versions = changes.select(*OBJECT_KEY, "origin", "cn", "hash", last_change.alias("at"), is_batch.alias("is_batch"))
     successors = changes.where(F.col("action") != Action.DELETE).select(
         *OBJECT_KEY, F.inline("predecessors"), F.col("at").alias("superseded_at")
     )
@@ -69,7 +71,8 @@ def retained(changes: DataFrame, *, policies: DataFrame, folders: DataFrame) -> 
     dated = versions.unionByName(successors, allowMissingColumns=True).withColumn(
         "superseded_at", F.min("superseded_at").over(from_highest)
     )
-    is_kept = F.when(F.col("superseded_at").isNull(), _is_within("at", F.col("retention_s"))).otherwise(
+    seconds = F.least("retention_s", F.when(F.col("is_batch"), int(BATCH_RETENTION.total_seconds())))
+    is_kept = F.when(F.col("superseded_at").isNull(), _is_within("at", seconds)).otherwise(
         _is_within("superseded_at", F.greatest("retention_s", "history_s"))
     )
     return _with_retention(dated.where("hash is not null"), policies, folders).where(is_kept).select("hash")

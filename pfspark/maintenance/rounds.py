@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from datetime import UTC, datetime
 from typing import TypeVar
 
+from pfspark.maintenance.hosts.acknowledgements import with_acknowledgements
 from pfspark.model.constants import RoundKind
 from pfspark.replication import recovery
 from pfspark.replication.directory import DIRECTORY
 from pfspark.replication.head import Head
+from pfspark.replication.hosts.peers import Peer
 from pfspark.replication.round_result import RoundResult
 from pfspark.replication.runner import Runner
 from pfspark.replication.state import ReplicationState
@@ -57,9 +59,13 @@ def fence_writers(runner: Runner) -> Head:
 
 
 def run_maintenance_round(
-    runner: Runner, work: Callable[[Head], tuple[T, Mapping[str, str]]], purpose: Purpose = Purpose.ROUNDS
-) -> T:
-    """Run `work` in a round of its own. It returns a result and the digest of each table that it rewrote."""
+    runner: Runner, work: Callable[[Head], tuple[T, Mapping[str, str]]], purpose: Purpose = Purpose.ROUNDS,
+    peers: Sequence[Peer] = (),
+) -> T:  # fmt: skip
+    """Run `work` in a round of its own. It returns a result and the digest of each table that it rewrote.
+
+    The round also records how far some `peers` have read this lake.
+    """
     started = datetime.now(UTC)
     with runner.exclusive(purpose) as (head, writer):
         runner.invalidate()  # the tables may be rewritten
@@ -67,10 +73,11 @@ def run_maintenance_round(
         row, tables = head.snapshot.row, runner.tables
         # Advance these versions past compaction commits only, so that the next round still sees new user writes.
         user_versions = {name: tables.log.last_equivalent_version(name, row.versions[name]) for name in (*DIRECTORY, "edits")}
+        confirmed = with_acknowledgements(row.cursors, peers)
         maintained = LedgerRow(
             round=row.round + 1, kind=RoundKind.MAINTAINED, writer=writer.name, began=started, ended=datetime.now(UTC),
             versions={**row.versions, **tables.log.versions((*ROUND_TABLES, "content")), **user_versions},
-            cursors={**row.cursors, "edits": tables.log.last_equivalent_version("edits", row.cursors["edits"])},
+            cursors={**confirmed, "edits": tables.log.last_equivalent_version("edits", row.cursors["edits"])},
             next_due=row.next_due, facts=digests,
         )  # fmt: skip
         writer.record(maintained)

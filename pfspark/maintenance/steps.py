@@ -19,6 +19,7 @@ from operator import attrgetter
 from pfspark.errors import LakeError
 from pfspark.maintenance import compaction, mapping_rows
 from pfspark.maintenance.compaction import Compacted, Progress
+from pfspark.maintenance.hosts.acknowledgements import read_awaited_peers
 from pfspark.maintenance.purging import Purge
 from pfspark.maintenance.rounds import fence_writers, run_maintenance_round
 from pfspark.model.schemas import IMAP_MAPPING, TABLES
@@ -64,8 +65,9 @@ def maintain(runner: Runner, now: datetime | None, progress: Progress) -> dict[s
         cleanup.clean_logs(head.snapshot, optional)
         tables.files.remove_old_snapshots()
         scratch.sweep(tables, started - scratch.MAX_AGE)
+        peers = read_awaited_peers(runner.exchange.reader, head)
         give_way()
-        return dict(removed + run_maintenance_round(runner, partial(_rewrite, compacted, progress), Purpose.REWRITE))
+        return dict(removed + run_maintenance_round(runner, partial(_rewrite, compacted, progress), Purpose.REWRITE, peers))
 
 
 def set_history(runner: Runner, history: timedelta) -> None:

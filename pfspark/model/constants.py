@@ -5,7 +5,7 @@ Every fixed value in a table, message or query result is defined here, so that r
 
 from __future__ import annotations
 
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from enum import StrEnum
 
 HIERARCHY = "1-1"
@@ -130,6 +130,8 @@ ROW_BATCH = "pfspark.rows"
 """The item property that marks a batch of a table's rows, which only the sync of a table reads. Its value is JSON."""
 BATCH_NAME_PREFIX = "rows "
 """The start of the name of such an item. The ID of its change set follows."""
+BATCH_RETENTION = timedelta(hours=12)
+"""The longest time for which the body of a deleted batch is kept. Only a pass that is still reading it has any use for it."""
 
 
 class MappingKind(StrEnum):
@@ -355,6 +357,8 @@ NAME = "name"
 PARENT = "parent"
 REMOVED = "removed"
 """The folder property with which a sync marks a folder whose mailbox or directory a user has deleted: `true` or `false`."""
+OF_REPLICATE = "replicate"
+"""The property that marks a folder as created by `replicate`. A schema's can also have `replicate:STORE`, with `CallLimits`."""
 ERASE_WITHIN = "erase_within"
 """The property of a schema's folder with the seconds in which its tables' deleted values must leave the lakes, or `none`."""
 DELETED_ITEM_RETENTION = "deleted_item_retention"

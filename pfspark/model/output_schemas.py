@@ -527,6 +527,7 @@ rows_sent | bigint | number of inserted or updated rows that were sent to the ot
 rows_written | bigint | number of rows of other sites that were written to the table
 deletions_sent | bigint | number of deletions that were sent
 rows_removed | bigint | number of rows that were removed from the table; with `--refill`, the local rows that were discarded
+conflicts | bigint | number of row versions that have newly lost a conflict
 problem | string? | what was left out or has failed, and the next step
 differing? | bigint | with `--verify`, the number of keys whose rows differ from the folder's versions
 checksum? | string | with `--verify`, the checksum of the rows
@@ -565,6 +566,7 @@ lag_s | bigint? | age of the oldest change of another site that the table is kno
 conflicts | bigint? | number of row versions that have lost a conflict
 last_pass | time? | last pass that had work or, if later, the last sign of life of `replicate`
 verified_at | time? | time of the last `--verify` that could compare its rows
+limits | array<string> | `local` if it stays at this site, or else the options that a call keeps although it omits them
 problems | array<struct<{_SYNC_PROBLEM}>> | why it may differ from the other sites, as in `sync_status` records
 """),
         _record(
@@ -584,11 +586,13 @@ org | string | organization name
 store | string | store name
 target | string | directory, mailbox or table
 list | string | ID with which `syncs approve` and `syncs reject` cover the listed deletions of this sync
-direction | string | pull if the entry is gone from the target; push if its item is deleted and the target still has it
+direction | string | pull if the entry is gone from the target; push if its item is deleted and the target still has it; \
+both if a table waits to be merged
 folder | string | folder path
 name | string | name of the file, subject of the mail, or key of the row
 since | time | when it was first held
-subject? | string | the drop, the rebuild or the replacement of a table, if the list holds that and not single deletions
+subject? | string | what is held, if it concerns a table as a whole, such as its drop, its first pass or its replacement
+effects? | string | what an approval and a rejection do
 """),
         _record(
             "export", "the result of an export", "export, demo", """

@@ -237,6 +237,11 @@ class Runner:
         failing = (each for each in self._peers(head, org) if each.error and not each.is_postponed)
         return [store for each in failing for store in head.hosts[org].stores_of(each.host)]
 
+    def unread_by(self, org: str, round: int) -> list[str]:
+        """Return the hosts in service that have not read this lake's messages up to a round, as far as their lakes show."""
+        peers = (each for each in self._peers(self.last_head(), org) if not each.is_retired)
+        return [each.host for each in peers if each.acknowledged < min(each.record.sent, round)]
+
     def _peers(self, head: Head, org: str) -> list[Peer]:
         with self.lock:
             return [each for each in self.exchange.peers(head) if each.org == org]

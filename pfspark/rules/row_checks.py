@@ -173,6 +173,30 @@ def written_by_overwrite(decisions: DataFrame, *, edited: DataFrame) -> DataFram
     return ranked.where("position > coalesce(copies, 0)").select("key")
 
 
+UPDATES = "writer string, above bigint, last bigint, applied bigint, is_incoming boolean"
+"""The numbers of a change set whose deletions may be parts of updates, and the number up to which the table has its writer's."""
+
+
+@rule("key string")
+def updated_twice(decisions: DataFrame, *, updates: DataFrame, has_unsent_updates: bool) -> DataFrame:
+    """Return the instances that two writers have updated concurrently, if one of these updates is about to be written.
+
+    Args:
+        decisions: The decisions about a table without a key.
+        updates: The `UPDATES` that have been sent.
+        has_unsent_updates: Whether the deletions that the table has yet to send may be parts of updates.
+    """
+    is_deleted_here = F.col("edit").isin(Edit.SENT, Edit.WITHHELD) & F.col("current").isNull()
+    unsent = F.when(is_deleted_here & F.lit(has_unsent_updates), 1).otherwise(0)
+    heads = decisions.where(CONDITIONS["deleted_twice"]).select("key", unsent.alias("unsent"), F.inline(row_versions.heads()))
+    sent = heads.where("hash is null").join(F.broadcast(updates), F.expr("origin = writer and cn > above and cn <= last"))
+    by_key = sent.groupBy("key").agg(
+        (F.count_distinct("origin") + F.max("unsent")).alias("writers"),
+        F.bool_or(F.expr("is_incoming and cn > applied")).alias("is_new"),
+    )
+    return by_key.where("writers > 1 and is_new").select("key")
+
+
 @rule("origin string, cn bigint")
 def first_unwritten(records: DataFrame) -> DataFrame:
     """Return each writer's lowest number among the winners that the table has not seen. If `seen` is null, it has seen all."""

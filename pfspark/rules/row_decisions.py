@@ -265,7 +265,7 @@ def decide(
     )
     is_settled = "current <=> hash and not (is_invalid or contradicts_feed) and version is null and waits_for is null"
     unsettled = checked.where(f"not ({is_settled}) or resend_above is not null")
-    before = unsettled.withColumns({"had_seen": _had_seen(), "conflicts_before": row_versions.count_conflicts()})
+    before = unsettled.withColumns({"had_seen": _had_seen(mode), "conflicts_before": row_versions.count_conflicts()})
     known = _with_versions(before, F.col("version"), F.col("more"), mode)
     with_own = _with_edits(known, mode).withColumn("own", F.when(_is_sent(), _own_version()))
     resolved = _with_versions(with_own, F.col("own"), F.lit(None), mode)
@@ -303,10 +303,28 @@ def _own_version() -> Column:
     return F.struct(*(F.col(sources.get(name, f"sent.{name}")).alias(name) for name in (*row_versions.FIELDS, "predecessors")))
 
 
-def _had_seen() -> Column:
-    """Return the versions that an edit of the row would supersede, or null if these are only the writer's own."""
+def _had_seen(mode: Mode) -> Column:
+    """Return the versions that an edit of the row would supersede, or null if these are only the writer's own.
+
+    They include a settlement that arrives with the very row that the user has edited, because it tells that user nothing new.
+    """
     has_only_own = F.expr("losers is null and superseded is null and (winner is null or winner.origin = writer)")
-    return F.coalesce("seen", F.when(~has_only_own, row_versions.all_known()))
+    seen = F.coalesce("seen", F.when(~has_only_own, row_versions.all_known()))
+    if mode.situation is not Situation.ROUTINE or mode.shape is not Shape.GENERAL:
+        return seen
+    repeating = F.filter(
+        _incoming(), lambda each: (each["rank"] == row_versions.SETTLING_RANK) & each["hash"].eqNullSafe(F.col("hash"))
+    )
+    lineage = F.transform(repeating, lambda each: F.array_append(or_empty(each["predecessors"]), row_versions.number_of(each)))
+    may_repeat = (F.col("version.rank") == row_versions.SETTLING_RANK) | F.col("more").isNotNull()
+    return F.when(
+        may_repeat & (F.size(repeating) > 0), predecessors.merged(F.concat(or_empty(seen), F.flatten(lineage)))
+    ).otherwise(seen)
+
+
+def _incoming() -> Column:
+    """Return the incoming versions of a key, or null if there are none."""
+    return F.when(F.col("version").isNotNull(), F.concat(F.array("version"), or_empty(F.col("more"))))
 
 
 def _is_sent() -> Column:
@@ -343,7 +361,7 @@ def _with_edits(rows: DataFrame, mode: Mode) -> DataFrame:
     sent = F.struct(
         F.greatest(F.coalesce("commit_cn", "number"), F.col("floor") + 1).alias("cn"),
         F.coalesce("commit_at", "latest_at").alias("made_at"),
-        F.when(yields, F.least(winner["rank"], F.lit(0)) - 1).otherwise(0).alias("rank"),
+        F.when(yields, F.least(winner["rank"], F.lit(row_versions.SETTLING_RANK)) - 1).otherwise(0).alias("rank"),
         F.when(F.col("had_seen").isNotNull(), others).alias("predecessors"),
     )
     return rows.withColumns({"edit": edit, "yields": yields, "size": size}).withColumn("sent", F.when(_is_sent(), sent))
@@ -371,10 +389,10 @@ def _is_paired(mode: Mode) -> Column:
         return F.lit(False)
     current, hashes = F.col("current"), or_empty(F.col("losers.hash"))
     if mode.situation.is_recovery:
-        incoming = F.when(F.col("version").isNotNull(), F.concat(F.array("version"), or_empty(F.col("more"))))
         # A row can return to a version that the table has left behind only through an edit.
         unseen = F.filter(
-            incoming, lambda each: (each["origin"] != F.col("writer")) & ~predecessors.covers(or_empty(F.col("had_seen")), each)
+            _incoming(),
+            lambda each: (each["origin"] != F.col("writer")) & ~predecessors.covers(or_empty(F.col("had_seen")), each),
         )
         hashes = F.concat(hashes, or_empty(unseen["hash"]))
     is_another = F.exists(hashes, lambda each: each.eqNullSafe(current))

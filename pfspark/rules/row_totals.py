@@ -16,6 +16,12 @@ _PART_BITS = 22
 """The size of the parts in which hashes are added. Their sums fit into a BIGINT for two trillion rows."""
 
 
+_IS_VALID_ROW = f"current is not null and edit is distinct from '{Edit.INVALID}'"
+_HAS_OTHER_VERSION = "winner is not null and (sent is null or sent.rank < 0)"
+"""In a first pass, whether the folder knows a key. The table's own version then yields."""
+_IS_DELETED_HERE = f"edit in ('{Edit.SENT}', '{Edit.WITHHELD}') and current is null and had_row"
+
+
 def _count_if(condition: str) -> Any:
     """Declare a field of `Totals` as the number of decisions that meet an SQL condition."""
     return field(default=0, metadata={"condition": condition})
@@ -29,7 +35,7 @@ class Totals:
         invalid_rows: The number of rows whose key is null or not unique.
         added_hashes: The sum of the hashes of the rows that are written.
         removed_hashes: The sum of the hashes of the rows that are overwritten or removed.
-        new_conflicts: By how much the number of losing versions grows.
+        new_conflicts: The number of versions that begin to lose, and `ended_conflicts` of those that cease to.
     """
 
     keys: int = _count_if("true")
@@ -42,6 +48,10 @@ class Totals:
     sent_insertions: int = _count_if(f"edit = '{Edit.SENT}' and current is not null and not had_row")
     sent_deletions: int = _count_if(f"edit = '{Edit.SENT}' and current is null")
     deleted_rows: int = _count_if(f"edit = '{Edit.SENT}' and current is null and had_row")
+    new_deletions: int = _count_if(f"{_IS_DELETED_HERE} and startswith(waited_for, '{Wait.SEND}') is not true")
+    deleted_twice: int = _count_if(
+        f"winner is not null and winner.hash is null and (losers is not null or (edit = '{Edit.WITHHELD}' and current is null))"
+    )
     oversized: int = _count_if(f"edit = '{Edit.OVERSIZED}'")
     shown_edits: int = _count_if(f"edit = '{Edit.SENT}' and current is not null and action is null")
 
@@ -62,6 +72,12 @@ class Totals:
     known: int = _count_if("current is not null and edit is null and action is null")
     need_values: int = _count_if("needs_values")
 
+    # The table's rows in a first pass, whatever the pass may do
+    paired_rows: int = _count_if(f"{_IS_VALID_ROW} and {_HAS_OTHER_VERSION} and current = target")
+    outdated_rows: int = _count_if(f"{_IS_VALID_ROW} and {_HAS_OTHER_VERSION} and current != target")
+    deleted_elsewhere: int = _count_if(f"{_IS_VALID_ROW} and {_HAS_OTHER_VERSION} and target is null")
+    unknown_rows: int = _count_if(f"{_IS_VALID_ROW} and not ({_HAS_OTHER_VERSION})")
+
     # The rows before and after the pass
     recorded_rows: int = _count_if("recorded_row")
     rows_before: int = _count_if("had_row")
@@ -73,6 +89,7 @@ class Totals:
     updated_records: int = _count_if("is_updated")
     new_keys: int = _count_if("is_updated and recorded_row is null")
     new_conflicts: int = 0
+    ended_conflicts: int = 0
     waited_rows: int = _count_if("waited_for is not null and recorded_row")
     waiting_rows: int = _count_if("waits_for is not null and hash is not null")
     waited_to_send: int = _count_if(f"startswith(waited_for, '{Wait.SEND}')")
@@ -106,16 +123,18 @@ def sum_of_hashes(hashes: Column) -> Column:
 
 
 @rule(
-    f"{', '.join(f'{name} bigint' for name in CONDITIONS)}, invalid_rows bigint, new_conflicts bigint, added_hashes string, "
-    "removed_hashes string"
+    f"{', '.join(f'{name} bigint' for name in CONDITIONS)}, invalid_rows bigint, new_conflicts bigint, ended_conflicts bigint, "
+    "added_hashes string, removed_hashes string"
 )
 def totals(decisions: DataFrame) -> DataFrame:
     """Return one row with the fields of `Totals`. The sums are text, because they exceed 64 bits."""
     is_written, is_removed = F.col("action") == RowAction.WRITE, F.col("action") == RowAction.REMOVE
+    growth = F.col("conflicts") - F.col("conflicts_before")
     return decisions.agg(
         *(F.count_if(F.expr(condition)).alias(name) for name, condition in CONDITIONS.items()),
         F.coalesce(F.sum(F.when(F.col("edit") == Edit.INVALID, F.col("copies"))), F.lit(0)).alias("invalid_rows"),
-        F.coalesce(F.sum(F.col("conflicts") - F.col("conflicts_before")), F.lit(0)).alias("new_conflicts"),
+        F.coalesce(F.sum(F.greatest(growth, F.lit(0))), F.lit(0)).alias("new_conflicts"),
+        F.coalesce(F.sum(F.greatest(-growth, F.lit(0))), F.lit(0)).alias("ended_conflicts"),
         sum_of_hashes(F.when(is_written, F.col("target"))).cast("string").alias("added_hashes"),
         sum_of_hashes(F.when(is_written | is_removed, F.col("current"))).cast("string").alias("removed_hashes"),
     )

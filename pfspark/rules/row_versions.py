@@ -23,6 +23,10 @@ from pfspark.spark.graph.dag import rule
 
 FIELDS = tuple(ROW_VERSION_FIELDS)
 IDENTITY = ("key", "origin", "cn")
+SETTLING_RANK = -1
+"""The `rank` of a version that only repeats a winner. An edit has 0, and a row that must yield has less than either."""
+CONTESTED = f"key string, winner {ROW_VERSION}, losers array<{ROW_VERSION}>, known {predecessors.TYPE}"
+"""The undominated versions of a key, and the predecessor list that includes all its versions."""
 HEADS = "key string, origin string, cn bigint, position int"
 
 
@@ -147,6 +151,13 @@ def _resolved(keys: DataFrame) -> DataFrame:
 def winners(versions: DataFrame) -> DataFrame:
     """Return the undominated versions of each key."""
     return _resolved(by_key(versions, are_keys_unique=False)).select("key", F.col("winner").cast(ROW_VERSION), "losers")
+
+
+@rule(CONTESTED, needs=("versions", "keys"))
+def heads_of(versions: DataFrame, *, keys: DataFrame) -> DataFrame:
+    """Return the undominated versions of some keys."""
+    resolved = _resolved(by_key(versions.join(keys, "key", "left_semi"), are_keys_unique=False))
+    return resolved.select("key", F.col("winner").cast(ROW_VERSION), "losers", all_known().alias("known"))
 
 
 @rule("key string, origin string, cn bigint")

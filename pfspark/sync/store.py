@@ -108,11 +108,29 @@ class TableFolder(NamedTuple):
     superseded: Sequence[str]
 
 
+class SchemaFolders(NamedTuple):
+    """What a store has at the path of a schema's folder.
+
+    Attributes:
+        tables: The folder of each table by the table's name in lower case. Of several, all sites choose the oldest.
+        limits: The text that `Site.set_limits` has stored, once for each folder of that path that has any.
+    """
+
+    tables: dict[str, TableFolder]
+    limits: list[str]
+
+
 class Site(AnyStore, Protocol):
     """A store with the path of a schema's folder. Sites that start at the same time each create a folder of that path."""
 
-    def table_folders(self) -> dict[str, TableFolder]:
-        """Return the folder of each table by the table's name in lower case. Of several, all sites choose the oldest."""
+    def at(self, path: str) -> Site:
+        """Return the same store with the path of another folder."""
+
+    def read_folders(self) -> SchemaFolders:
+        """Return the folders as they are now."""
+
+    def set_limits(self, limits: str) -> bool:
+        """Store the limits of this store's calls with the schema's folder, if that exists. Return whether they are new."""
 
     def may_be_first(self) -> bool:
         """Return whether this is a host that has not rejoined, and no host that it can read has ever had a folder."""
@@ -122,12 +140,6 @@ class Site(AnyStore, Protocol):
 
     def set_erase_within(self, limit: timedelta | None) -> bool:
         """Store the limit of the erasure with the schema's folder, which is created if necessary. Return whether that is new."""
-
-    def set_retention(self, retention: timedelta | None, *, instead_of: timedelta | None = None) -> bool:
-        """Set how long the tables' folders keep deleted bodies, and return whether any has changed. None means the policy's time.
-
-        With `instead_of`, only the folders that have this time are changed.
-        """
 
     def delete_folders(self, folders: Collection[str]) -> None:
         """Delete the folders with these IDs."""

@@ -1,4 +1,4 @@
-"""The bytes that the erasure of one row makes the other site pull.
+"""The bytes that erasure makes the other site pull: for one deleted row, and then for updates that are scattered over the table.
 
 pytest --bench -s tests/bench/test_erasure.py [--bench-items 100000]
 
@@ -42,9 +42,16 @@ def main():
             erasure, _ = timed(lambda: (eu.replicate(), us.replicate()))
         assert not eu.problems | us.problems and fingerprint(bulk, eu["t"].name) == fingerprint(bulk, us["t"].name)
         assert "rewritten_by" in str(us["t"].batches())
-        print(
-            json.dumps({"pulled_mb": pulled_mb() - before, "lake_mb": before, "erasure_s": erasure, "first_copy_s": first_copy})
-        )
+        result = {"pulled_mb": pulled_mb() - before, "lake_mb": before, "erasure_s": erasure, "first_copy_s": first_copy}
+
+        with clock_ahead(timedelta(days=5)):
+            bulk.sql(f"UPDATE {eu['t'].name} SET quantity = quantity + 1 WHERE id % 1000 = 7")
+            eu.replicate(), us.replicate()
+        before = pulled_mb()
+        with clock_ahead(timedelta(days=8)):
+            result["scattered_s"], _ = timed(lambda: (eu.replicate(), us.replicate()))
+        assert not eu.problems | us.problems and fingerprint(bulk, eu["t"].name) == fingerprint(bulk, us["t"].name)
+        print(json.dumps(result | {"scattered_mb": pulled_mb() - before}))
 
 
 def test_erasing_one_row_transfers_one_batch(tmp_path, pytestconfig):
@@ -56,4 +63,6 @@ def test_erasing_one_row_transfers_one_batch(tmp_path, pytestconfig):
     print(
         f"The sweeps take {result['erasure_s']:.0f} s, {result['erasure_s'] / result['first_copy_s']:.2f} times the first copy."
     )
+    ratio = result["scattered_s"] / result["first_copy_s"]
+    print(f"One row in 1,000 is updated: {result['scattered_mb']:.0f} MB pulled, in {ratio:.2f} times the first copy's time.")
     assert result["pulled_mb"] <= MAX_PULLED_MB

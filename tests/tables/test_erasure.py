@@ -118,13 +118,40 @@ def test_limit_needs_a_short_history_at_every_site_and_can_be_ended(hosts, paste
     us.replicate(exclude="t")
     assert not us.problems and not us.failed_check()
 
-    def retention():
-        query = "SELECT value FROM folder_properties WHERE property = 'deleted_item_retention'"
-        return timedelta(seconds=int(eu.lake.sql(query).first()[0]))
-
-    assert retention() == timedelta(hours=12)
     us.replicate(erase_within=False), eu.lake.maintain(history=timedelta(days=40)), eu.replicate()
-    assert not eu.problems and retention() == timedelta(days=14)
+    eu["t"].sql("DELETE FROM $t WHERE id = 3"), eu.replicate()
+    with day(100):
+        assert eu.replicate() == {} and not eu.problems and not any(each.get("rewritten_by") for each in manifests(eu))
+
+
+@pytest.mark.exhaustive
+def test_quiet_schema_is_erased_by_default_without_a_false_alarm(hosts):
+    """US has nothing to send after it has pulled the rewrite, so EU runs no further round."""
+    eu, us = hosts
+    eu["t"].create(PEOPLE), eu["untouched"].create(PEOPLE.replace("name-", "other-"))
+    eu.replicate(keys={"t": "id", "untouched": "id"}), us.replicate()
+    untouched = live_bodies(eu, "untouched")
+    eu["t"].sql("DELETE FROM $t WHERE id = 3"), eu.replicate(), us.replicate()
+    for number in 11, 12, 13, 14, 46, 61:
+        with day(number + 0.01):
+            for each in hosts:
+                assert each.replicate() == {} and not each.problems, (number, each.problems)
+                each.lake.maintain()
+            if number >= 14:
+                assert [in_bodies(lake_of(each), {"name-003", "name-004"}) for each in hosts] == [{"name-004"}] * 2
+    assert live_bodies(us, "untouched") == untouched and not any(each.get("rewritten_by") for each in manifests(us, "untouched"))
+
+
+@pytest.mark.integration
+@pytest.mark.data_loss
+def test_single_table_is_erased_by_default(copies):
+    a, _, _ = copies
+    a.sql("UPDATE $t SET v = 'erase me' WHERE id = 3"), a.send(key="id"), a.sql("DELETE FROM $t WHERE id = 3"), a.send()
+    with day(12):
+        assert a.send() == {"known": 9}
+    with day(13):
+        a.lake.maintain()
+    assert in_bodies(a.path.with_name("lake"), {"erase me", "old"}) == {"old"}
 
 
 @pytest.mark.exhaustive

@@ -12,13 +12,20 @@ import typer
 from pfspark.cli import options, service
 from pfspark.cli.output import progress, screen
 from pfspark.errors import UsageError, ViolationError
+from pfspark.model import command_lines
 from pfspark.model.constants import MAX_SYNC_DELETIONS
 from pfspark.model.units import counted
 
 PANEL = "Tables"
 
 commands = typer.Typer()
-_COUNTS = {"rows_sent": "sent", "rows_written": "written", "deletions_sent": "deletions sent", "rows_removed": "removed"}
+_COUNTS = {
+    "rows_sent": "sent",
+    "rows_written": "written",
+    "deletions_sent": "deletions sent",
+    "rows_removed": "removed",
+    "conflicts": "conflicts",
+}
 Results = Mapping[str, Mapping[str, Any]]
 
 
@@ -33,10 +40,16 @@ def replicate(
     table: Annotated[list[str] | None, typer.Option(help="Only matching tables. Repeatable.", metavar="GLOB")] = None,
     store: Annotated[str | None, typer.Option(help="Store, if the lake has several.", show_default="the only one")] = None,
     folder: Annotated[
-        str | None, typer.Option(help="Path under which all sites share the schema.", show_default="/ and the schema's name")
+        str | None,
+        typer.Option(help="Path under which all sites share the schema.", show_default="as before, or / and the schema's name"),
     ] = None,
-    direction: Annotated[str, typer.Option(help="`both`, or only `send` or `receive`.")] = "both",
-    no_delete: Annotated[bool, typer.Option("--no-delete", help="Do not replicate deletions.")] = False,
+    direction: Annotated[
+        str | None, typer.Option(help="`both`, or only `send` or `receive`.", show_default="as before, or both")
+    ] = None,
+    delete: Annotated[
+        bool | None,
+        typer.Option("--delete/--no-delete", help="Replicate deletions, or postpone them.", show_default="as before, or delete"),
+    ] = None,
     max_delete: Annotated[
         int | None,
         typer.Option(
@@ -50,7 +63,12 @@ def replicate(
     refill: Annotated[bool, typer.Option("--refill", help="With --table, replace this site's table.")] = False,
     reseed: Annotated[bool, typer.Option("--reseed", help="With --table, replace the tables of the other sites.")] = False,
     erase_within: Annotated[
-        str | None, typer.Option(help="Erase deleted values from all lakes within this time, from now on.", metavar="30d|off")
+        str | None,
+        typer.Option(
+            help="Erase deleted values from all lakes within this time, from now on.",
+            metavar="30d|off",
+            show_default="as before, or 60d",
+        ),
     ] = None,
     dry_run: Annotated[bool, typer.Option("--dry-run", help="Show the counts without changing anything.")] = False,
     watch: Annotated[bool, typer.Option("--watch", help="Keep replicating until interrupted.")] = False,
@@ -61,7 +79,8 @@ def replicate(
 ) -> None:  # fmt: skip
     """Receive from the other sites, replicate each Delta table of a schema, and send.
 
-    Exits with code 1 if a table has a problem, and with code 3 if --verify finds a difference.
+    A call that omits an option does no more than this site's earlier calls did: a table that they have left out stays local until
+    --table names it. Exits with code 1 if a table has a problem, and with code 3 if --verify finds a difference.
     """
     from pfspark.storage import backlog
     from pfspark.sync.control import activity
@@ -69,7 +88,7 @@ def replicate(
     keys, is_logged = _parse_keys(key or (), no_key or ()), watch and not json and not sys.stdout.isatty()
 
     def show(results: Results) -> None:
-        _show(results, json=json, title="Dry run: nothing was changed" if dry_run else "", is_watching=watch)
+        _show(results, lake, json=json, title="Dry run: nothing was changed" if dry_run else "", is_watching=watch)
 
     def run() -> Results:
         with options.open_lake(lake, "replicating", input_bytes=backlog.schema_bytes(schema)) as opened:
@@ -78,7 +97,7 @@ def replicate(
             require_persistent_schema(opened._context.tables, schema)
             return opened.replicate(
                 schema, keys=keys, exclude=exclude or (), tables=table or (), store=store, folder=folder, direction=direction,
-                delete=not no_delete, max_delete=max_delete, verify=verify, reset=reset, reseed=reseed, refill=refill,
+                delete=delete, max_delete=max_delete, verify=verify, reset=reset, reseed=reseed, refill=refill,
                 dry_run=dry_run, watch=watch, rounds=not no_rounds, wait=not no_wait, policy_exempt=policy_exempt, org=org,
                 erase_within=False if erase_within == "off" else erase_within,
                 progress=progress.update, on_pass=show if watch and not is_logged else None,
@@ -110,7 +129,7 @@ def _parse_keys(arguments: Sequence[str], keyless: Sequence[str]) -> dict[str, l
     return {**keys, **dict.fromkeys(keyless, False)}
 
 
-def _show(results: Results, *, json: bool, title: str, is_watching: bool) -> None:
+def _show(results: Results, lake: str | None, *, json: bool, title: str, is_watching: bool) -> None:
     """Print the tables that have changed, have a problem or were verified. A watch logs each problem once instead."""
     shown = {
         name: each
@@ -132,5 +151,8 @@ def _show(results: Results, *, json: bool, title: str, is_watching: bool) -> Non
     for each in shown.values():
         if each["problem"] and not is_watching:
             screen.print_problem(each["problem"])
+    if conflicts := sum(each["conflicts"] for each in shown.values()):
+        listing = command_lines.run("tables", "conflicts", *command_lines.optional(lake=lake))
+        screen.print_problem(f"Found {counted(conflicts, 'new conflict')}. To see and settle them, {listing}.")
     if not is_watching and (unchanged := len(results) - len(shown)):
         screen.note((f"{counted(unchanged, 'table')} unchanged", "dim"))

@@ -33,8 +33,8 @@ def _opened(lake: str | None, org: str | None = None) -> Iterator[Syncs]:
         yield Syncs(opened, org=org)
 
 
-def _list_of(held: Mapping[str, Any]) -> tuple[str, str, str, str | None]:
-    return held["list"], held["target"], held["store"], held.get("subject")
+def _list_of(held: Mapping[str, Any]) -> tuple[str, str, str, str | None, str | None]:
+    return held["list"], held["target"], held["store"], held.get("subject"), held.get("effects")
 
 
 def _describe_list(known: Syncs, list_id: str, entries: int) -> str:
@@ -52,17 +52,21 @@ def list_syncs(lake: options.LakeName = None, org: options.Org = None, json: opt
 
 @syncs.command()
 def held(lake: options.LakeName = None, org: options.Org = None, json: options.Json = False) -> None:
-    """List the deletions, drops, rebuilds and replacements that wait for a decision."""
+    """List the changes that wait for a decision, with what an approval and a rejection will do."""
     list_id = None
     with _opened(lake, org) as known:
         from pfspark.query.syncs.sync_health import plain_name
 
-        for (list_id, target, store, subject), records in groupby(known.held(), _list_of):
+        for (list_id, target, store, subject, effects), records in groupby(known.held(), _list_of):
             screen.print_records(records, json=json)
-            what, at_lake = "it" if subject else "them", ("--lake", known.where)
+            at_lake = "--lake", known.where
+            described = [
+                f"The sync of {plain_name(target)} at {store} holds {subject or 'these deletions'}",
+                *filter(None, [effects]),
+            ]
             screen.print_problem(
-                f"The sync of {plain_name(target)} at {store} holds {subject or 'these deletions'}. To apply {what}, "
-                f"{run('syncs', 'approve', list_id, *at_lake)}. To undo {what}, {run('syncs', 'reject', list_id, *at_lake)}."
+                f"{'. '.join(described)}. To approve, {run('syncs', 'approve', list_id, *at_lake)}. "
+                f"To reject, {run('syncs', 'reject', list_id, *at_lake)}."
             )
     if list_id is None:
         screen.note(("no held deletions", "dim"))
@@ -70,14 +74,18 @@ def held(lake: options.LakeName = None, org: options.Org = None, json: options.J
 
 @syncs.command()
 def approve(list_id: ListId, lake: options.LakeName = None) -> None:
-    """Apply the listed deletions, at all sites. The sync can keep running."""
+    """Let the listed changes go ahead, as `pfspark syncs held` describes. The sync can keep running."""
     with _opened(lake) as known:
         screen.note(f"Approved {_describe_list(known, list_id, known.approve(list_id))}. The sync's next pass carries that out.")
 
 
 @syncs.command()
 def reject(list_id: ListId, lake: options.LakeName = None) -> None:
-    """Undo the listed deletions. The sync can keep running."""
+    """Refuse the listed changes, as `pfspark syncs held` describes. The sync can keep running.
+
+    Deletions, drops and rebuilds are undone, and a table whose first pass is held stays local. For a held replacement or held
+    updates, this site's table replaces those of all other sites instead.
+    """
     with _opened(lake) as known:
         screen.note(f"Rejected {_describe_list(known, list_id, known.reject(list_id))}. The sync's next pass carries that out.")
 

@@ -1,4 +1,4 @@
-"""`pfspark tables`: show the replicated tables and their conflicts, and wait until the other sites have them."""
+"""`pfspark tables`: show the replicated tables, settle their conflicts, and wait until the other sites have them."""
 
 from __future__ import annotations
 
@@ -10,9 +10,11 @@ import typer
 
 from pfspark.cli import options
 from pfspark.cli.commands.replicate import PANEL
-from pfspark.cli.commands.sql import print_rows, requested_format
+from pfspark.cli.commands.sql import requested_format
+from pfspark.cli.conflicts import report_settlement, show_conflicts
 from pfspark.cli.output import progress, screen
-from pfspark.errors import NotArrivedError
+from pfspark.cli.output.file_formats import Format
+from pfspark.errors import NotArrivedError, UsageError
 from pfspark.model.output_schemas import JsonRecord
 from pfspark.model.units import counted, parse_wait
 
@@ -38,8 +40,22 @@ def list_tables(
     several_orgs = len({each["org"] for each in records}) > 1
     empty_message = "No table is replicated with another site." if peers else "No table is replicated in this lake."
     screen.print_records(records, json=json, show_orgs=several_orgs, empty_message=empty_message)
-    if not json:
-        (_explain_missing if peers else _explain_problems)(records)
+    if peers and not json:
+        _explain_missing(records)
+    elif not json:
+        _explain_limits(records)
+        _explain_problems(records)
+
+
+def _explain_limits(records: Sequence[JsonRecord]) -> None:
+    from pfspark.query.syncs.table_overview import LOCAL
+
+    affected = defaultdict[str, list[str]](list)
+    for record in (each for each in records if each["limits"]):
+        affected[" ".join(record["limits"])].append(record["table"])
+    for limits, names in affected.items():
+        label = "Local to this site" if limits == LOCAL else f"Replicated with {limits}"
+        screen.note((f"{label}: {', '.join(names)}", "dim"))
 
 
 def _explain_problems(records: Sequence[JsonRecord]) -> None:
@@ -88,17 +104,37 @@ def wait(
 @options.tabular
 def conflicts(
     context: typer.Context,
-    table: Annotated[str, typer.Argument(help="Name of the table, or its last part if that is unique.", metavar="TABLE")],
+    table: Annotated[
+        str | None, typer.Argument(help="Name of a table, or its last part. Defaults to all.", metavar="[TABLE]")
+    ] = None,
+    keep: Annotated[
+        str | None, typer.Option(help="Settle the conflicts at all sites, with this version.", metavar="winner|loser")
+    ] = None,
+    where: Annotated[
+        str | None, typer.Option(help="With --keep, only the rows whose loser meets this SQL condition.", metavar="CONDITION")
+    ] = None,
     lake: options.LakeName = None, org: options.Org = None, json: options.Json = False,
 ) -> None:  # fmt: skip
-    """List the row versions that have lost a conflict. A later change of the row ends its conflict."""
+    """Show each row version that has lost a conflict beside its winner, or keep one of the two.
+
+    A later change of the row also settles its conflict.
+    """
     earlier = context.obj
-    form = requested_format(json=json or "json" in earlier)
+    form, org = requested_format(json=json or "json" in earlier), options.on_command_line(context, "org") or earlier.get("org")
+    if where is not None and not (keep and table):
+        raise UsageError("--where selects the conflicts to settle. Name their table, and add --keep winner or --keep loser.")
+    if table is None and form not in (None, Format.JSON):
+        raise UsageError(f"The format {form} has the columns of one table. Name it.")
     with options.open_lake(
         options.on_command_line(context, "lake") or earlier.get("lake"), "reading the conflicts", scans_lake=True
     ) as opened:
-        found = opened.table_conflicts(table, org=options.on_command_line(context, "org") or earlier.get("org"))
-        if form is None and found.isEmpty():
-            screen.note((f"Table {table} has no conflicts.", "dim"))
-        else:
-            print_rows(opened, found, form)
+        from pfspark.lake.syncs import Syncs
+
+        listed = [] if table else [each for each in Syncs(opened, org=org).tables() if each["conflicts"]]
+        if not (table or listed):
+            screen.note(("No table has conflicts.", "dim"))
+        for name, of_org in [(table, org)] if table else [(each["table"], each["org"]) for each in listed]:
+            if keep is None:
+                show_conflicts(opened, name, of_org, form, is_one_of_several=table is None)
+            else:
+                report_settlement(name, keep, opened.settle_conflicts(name, keep, where, org=of_org))

@@ -38,6 +38,7 @@ from pfspark.query.json_records import format_time
 from pfspark.query.lookup import Lookup
 from pfspark.query.state import drain
 from pfspark.query.state import hosts as host_queries
+from pfspark.query.syncs import sync_health
 from pfspark.replication.hosts.topology import hosts_of
 from pfspark.replication.state import organizations
 from pfspark.spark.graph.dag import rule
@@ -303,6 +304,7 @@ def _declaration(
     sites = {each["site"] for each in stores.values()}  # links to sites without stores are omitted
     editor = _editing_store(lookup, org, store, names)
     view = _view(lookup, org, editor)
+    replicated = _folders_of_replicate(context, org, view)
     declaration = {
         "name": org,
         "profile": row["profile"],
@@ -315,6 +317,7 @@ def _declaration(
         "folders": {
             path: planning.format_folder(view.folders[planning.unique_folder(view, path, refs)])
             for path, refs in sorted(view.paths().items())
+            if not all(each in replicated for ref in refs for each in view.descendants(ref) if not view.folders[each].dead)
         },
     }
     return reader.at[org], declaration, editor
@@ -322,15 +325,24 @@ def _declaration(
 
 def _organization_state(context: LakeContext, org: str, editor: str | None, *, prune: bool) -> OrganizationState:
     lookup = context.current()
+    view = _view(lookup, org, editor)
     return OrganizationState(
         name=org,
         entry=context.directory("organizations").get((org,)),
         stores=_stores(context, org),
         links=links_of(context, org),
-        view=_view(lookup, org, editor),
+        view=view,
+        replicated=_folders_of_replicate(context, org, view),
         needed=cache(partial(_blockers, context, lookup, org, editor if prune else None)),
         converged_view=partial(converged_view, lookup, org, folder_refs.stores_of(lookup, org)),
     )
+
+
+def _folders_of_replicate(context: LakeContext, org: str, view: StoreView) -> set[str]:
+    """Return the folders that `replicate` has created or uses. A release before 0.4.0 has not marked them, but has a sync."""
+    syncs = sync_health.read(context.tables.recent_snapshot(), org=org) if view.folders else []
+    schemas = {ref for each in syncs if each.call for ref in view.paths().get(each.folder, ())}
+    return schemas | {ref for ref, folder in view.folders.items() if folder.of_replicate or folder.parent in schemas}
 
 
 def _stores(context: LakeContext, org: str) -> dict[str, JsonRecord]:

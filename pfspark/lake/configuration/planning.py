@@ -75,6 +75,8 @@ class OrganizationState:
     """Returns the hierarchy after all stores have ingested their pending edits and exchanged their changes."""
     hosting: Hosting = field(default_factory=Hosting)
     """The hosts that the organization will have."""
+    replicated: Collection[str] = ()
+    """The folders of `replicate`, which no file needs to declare."""
 
 
 @dataclass(frozen=True)
@@ -326,7 +328,7 @@ class _FolderPlanner:
     def __init__(self, existing: OrganizationState, at: datetime, first_place: int) -> None:
         """The planned edits get the time `at`, and consecutive values of the `place` column from `first_place`."""
         self.org, self.view, self.at, self.first_place = existing.name, existing.view, at, first_place
-        self.refs_by_path = existing.view.paths()
+        self.refs_by_path, self.replicated = existing.view.paths(), existing.replicated
         self.converged_view = cache(existing.converged_view)
         self.converged_paths = cache(lambda: self.converged_view().paths())
         self.deleted: set[str] = set()
@@ -408,9 +410,12 @@ class _FolderPlanner:
     def _plan_undeclared(self, declared: set[str], prune: bool) -> None:
         """Keep or prune the folders that are not declared. Deleting a folder also deletes its descendants."""
         for path, refs in sorted(self.refs_by_path.items()):
-            for ref in refs if path not in declared else ():
+            for ref in (each for each in refs if path not in declared and each not in self.replicated):
                 folder = self.view.folders[ref]
                 settings = format_folder(folder)
+                if any(each in self.replicated and not self.view.folders[each].dead for each in self.view.descendants(ref)):
+                    self.changes.append(_kept("folder", path, settings, "it has replicated tables"))
+                    continue
                 if not prune:
                     self.changes.append(_kept("folder", path, settings))
                     continue

@@ -17,11 +17,11 @@ from pfspark.lake.editing.sync_store import LakeAccess, LakeStore
 from pfspark.lake.importing.mail_history import stable_names
 from pfspark.lake.submission.bulk import writable_org
 from pfspark.model.constants import (
-    DELETED_ITEM_RETENTION,
     ERASE_WITHIN,
     HIERARCHY,
     MAX_TIME,
     NAME,
+    OF_REPLICATE,
     PARENT,
     REPLICA_PREFIX,
     ROOT,
@@ -33,7 +33,7 @@ from pfspark.query.folders import folder_refs
 from pfspark.query.folders.related_folders import RelatedFolders
 from pfspark.query.folders.store_view import StoreView
 from pfspark.query.lookup import Lookup
-from pfspark.sync.store import Site, TableFolder
+from pfspark.sync.store import SchemaFolders, Site, TableFolder
 from pfspark.sync.table.change_sets.listing import open_folders
 
 
@@ -63,7 +63,14 @@ def _only_store(context: LakeContext, org: str) -> str:
 
 
 class _LakeSite(LakeAccess):
-    def table_folders(self) -> dict[str, TableFolder]:
+    def at(self, path: str) -> Site:
+        return _LakeSite(self._context, self.org, self.name, path, path)
+
+    @property
+    def _limits_property(self) -> str:
+        return f"{OF_REPLICATE}:{self.name}"
+
+    def read_folders(self) -> SchemaFolders:
         with self._context.pinned():
             lookup = self.current()
             view, by_name = self._subfolders(lookup)
@@ -73,7 +80,7 @@ class _LakeSite(LakeAccess):
         replicated = {each: path for each, path in paths.items() if view.folders[each].is_open}
         opened = {each.id: each for each in open_folders(lookup, self.org, view, replicated)}
         is_rolled_back = cache(partial(self.runner.is_rolled_back, self.org))  # the peers are read once for all tables
-        return {
+        tables = {
             name: TableFolder(
                 LakeStore(self._context, self.org, self.name, first, paths[first], root_names[first], is_rolled_back),
                 opened.get(first),
@@ -82,6 +89,22 @@ class _LakeSite(LakeAccess):
             )
             for name, (first, *later) in chosen.items()
         }
+        stored = (
+            folder.of_replicate.get(self._limits_property)
+            for each, folder in view.folders.items()
+            if view.path(each) == self.root_path
+        )
+        return SchemaFolders(tables, sorted(filter(None, stored)))
+
+    def set_limits(self, limits: str) -> bool:
+        with self._context.pinned():
+            roots = folder_refs.folders_at_path(self.current(), self.org, self.name, self.root_path)
+        if not roots:
+            return False
+        batch = start_batch(self._context, self.org, self.name, roots)
+        for root in (each for each in roots if batch.view.folders[each].of_replicate.get(self._limits_property) != limits):
+            batch.add(Action.SET_FOLDER, root, {self._limits_property: limits})
+        return self._submit_any(batch)
 
     def _subfolders(self, lookup: Lookup) -> tuple[StoreView, dict[str, list[str]]]:
         """Return the subfolders of all folders that have the schema's path, by the names of their tables."""
@@ -111,17 +134,18 @@ class _LakeSite(LakeAccess):
         return hosts is not None and not (hosts.rejoined or self.runner.has_peer_with_folders(self.org))
 
     def add_folders(self, names: Collection[str], unreplicated: Collection[str]) -> None:
-        batch, listed = start_batch(self._context, self.org, self.name), self._listed_everywhere()
+        batch, properties = start_batch(self._context, self.org, self.name), self._new_properties()
         parent = self._root_in(batch) if names else ROOT
         for name in names:
-            batch.add(Action.CREATE_FOLDER, None, {NAME: escape_name(name), PARENT: parent, **listed})
+            batch.add(Action.CREATE_FOLDER, None, {NAME: escape_name(name), PARENT: parent, **properties})
         for folder in unreplicated:
             batch.add(Action.SET_FOLDER, folder, {f"{REPLICA_PREFIX}{self.name}": str(Listing.LISTED)})
         submit_batch(self._context, batch, None)
 
-    def _listed_everywhere(self) -> dict[str, str]:
-        """Return the properties that give a new folder a replica at every store."""
-        return {f"{REPLICA_PREFIX}{each}": str(Listing.LISTED) for each in folder_refs.stores_of(self.current(), self.org)}
+    def _new_properties(self) -> dict[str, str]:
+        """Return the properties that give a new folder a replica at every store, and keep `apply` from pruning it."""
+        listed = {f"{REPLICA_PREFIX}{each}": str(Listing.LISTED) for each in folder_refs.stores_of(self.current(), self.org)}
+        return listed | {OF_REPLICATE: "true"}
 
     def _root_in(self, batch: FolderBatch) -> str:
         """Return the oldest folder that has the schema's path. If there is none, add its creation to a batch."""
@@ -130,31 +154,15 @@ class _LakeSite(LakeAccess):
             if existing := batch.view.live_named(parent, name):
                 parent = self._oldest_first(self.current(), existing)[0]
             else:
-                parent = "@" + batch.add(Action.CREATE_FOLDER, None, {NAME: name, PARENT: parent, **self._listed_everywhere()})
+                parent = "@" + batch.add(Action.CREATE_FOLDER, None, {NAME: name, PARENT: parent, **self._new_properties()})
         return parent
 
     def set_erase_within(self, limit: timedelta | None) -> bool:
         batch, wanted = start_batch(self._context, self.org, self.name), encode_properties({ERASE_WITHIN: limit})
-        roots = batch.view.paths().get(self.root_path) or ([self._root_in(batch)] if limit else [])
+        roots = batch.view.paths().get(self.root_path) or [self._root_in(batch)]
         for root in roots:
-            if batch.view.folders[root].properties.get(ERASE_WITHIN, "none") != wanted[ERASE_WITHIN]:
+            if batch.view.folders[root].properties.get(ERASE_WITHIN) != wanted[ERASE_WITHIN]:
                 batch.add(Action.SET_FOLDER, root, wanted)
-        return self._submit_any(batch)
-
-    def set_retention(self, retention: timedelta | None, *, instead_of: timedelta | None = None) -> bool:
-        default = self.runner.last_head().policies[self.org].policy.deleted_item_retention
-        wanted, former = (encode_properties({DELETED_ITEM_RETENTION: each}) for each in (retention or default, instead_of))
-        with self._context.pinned():
-            view, by_name = self._subfolders(self.current())
-        properties = {each: view.folders[each].properties.items() for ids in by_name.values() for each in ids}
-        changed = [
-            each
-            for each, present in properties.items()
-            if not wanted.items() <= present and (instead_of is None or former.items() <= present)
-        ]
-        batch = start_batch(self._context, self.org, self.name, changed)
-        for folder in changed:
-            batch.add(Action.SET_FOLDER, folder, wanted)
         return self._submit_any(batch)
 
     def _submit_any(self, batch: FolderBatch) -> bool:

@@ -31,6 +31,7 @@ from pfspark.query.folders.related_folders import RelatedFolders
 from pfspark.query.folders.store_view import StoreView
 from pfspark.query.lookup import Lookup
 from pfspark.query.state.readiness import lags
+from pfspark.query.syncs.sync_health import Health
 from pfspark.replication.round_result import RoundResult
 from pfspark.spark.data import limits
 from pfspark.spark.scratch.scopes import scoped
@@ -82,6 +83,17 @@ def _open(context: LakeContext, org: str | None, store: str, folder: str) -> Sto
             raise UsageError(f"Folder {folder} is deleted at {store}. Choose another folder.")
     root_name = stable_names(context, org, [root])[root]
     return LakeStore(context, org, store, root, folder, root_name, partial(context.runner.is_rolled_back, org))
+
+
+def open_recorded_store(context: LakeContext, health: Health) -> Store:
+    """Return the store and the folder of a table's sync. The folder's ID decides, because another may have the same path."""
+    assert health.table is not None
+    with context.pinned():
+        org = writable_org(context, health.org, health.store)
+    folder, is_rolled_back = health.table.folder, partial(context.runner.is_rolled_back, org)
+    return LakeStore(
+        context, org, health.store, folder, health.folder, stable_names(context, org, [folder])[folder], is_rolled_back
+    )
 
 
 def _await_change(context: LakeContext, version: object, *, runs_rounds: bool) -> None:

@@ -24,6 +24,7 @@ from pfspark.model.constants import (
     HIERARCHY_ACTIONS,
     MAX_FOLDER_DEPTH,
     NAME,
+    OF_REPLICATE,
     PARENT,
     REMOVED,
     REPLICA_PREFIX,
@@ -60,6 +61,8 @@ class Folder:
     """Whether concurrent removals emptied the replica list, so that `listed` has only the store that `hierarchy.lists` keeps."""
     is_removed: bool = False
     """Whether a sync has marked it as removed."""
+    of_replicate: dict[str, str] = field(default_factory=dict)
+    """The properties that `replicate` has given it for its own use."""
 
     def listed_after(self, properties: Mapping[str, str]) -> set[str]:
         """Return the stores that are listed after an edit. A fallback does not stay listed beside another store."""
@@ -89,6 +92,7 @@ class StoreView:
                 is_dead,
                 properties=properties_of(properties[each]),
                 is_removed=properties[each].get(REMOVED) == "true",
+                of_replicate=_of_replicate(properties[each]),
             )
             for each, is_dead in rows_of("hierarchy", "folder", "dead")
         }
@@ -252,6 +256,7 @@ class StoreView:
         folder.name, folder.parent = properties.get(NAME, folder.name), properties.get(PARENT, folder.parent)
         self._put(target, folder)
         folder.properties |= properties_of(properties)
+        folder.of_replicate |= _of_replicate(properties)
         folder.is_removed = properties[REMOVED] == "true" if REMOVED in properties else folder.is_removed
         if listed := folder.listed_after(properties):
             folder.listed, folder.is_fallback = listed, False
@@ -298,5 +303,9 @@ def properties_of(properties: Mapping[str, str]) -> dict[str, str]:
     return {
         name: value
         for name, value in properties.items()
-        if name not in (NAME, PARENT, REMOVED) and not name.startswith((REPLICA_PREFIX, WHOLE_OBJECT))
+        if name not in (NAME, PARENT, REMOVED) and not name.startswith((REPLICA_PREFIX, WHOLE_OBJECT, OF_REPLICATE))
     }
+
+
+def _of_replicate(properties: Mapping[str, str]) -> dict[str, str]:
+    return {name: value for name, value in properties.items() if name.startswith(OF_REPLICATE)}

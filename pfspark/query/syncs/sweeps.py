@@ -1,4 +1,4 @@
-"""What a schema's health remembers about its sweeps, which remove superseded rows from the lake. See `sync.replicate.sweep`."""
+"""What a sync's health remembers about its sweeps, which remove superseded rows from the lake. See `sync.replicate.sweep`."""
 
 from __future__ import annotations
 
@@ -14,11 +14,13 @@ class Removal(BaseModel, frozen=True):
         since: The earliest time at which their values can have been superseded.
         at: The time from which maintenance may delete the bodies, apart from their retention.
         round: The lake's round when they had left. A body stays until the peers have read the round that has posted it.
+        is_unread: Whether some peer had yet to read that round when this was last checked.
     """
 
     since: datetime
     at: datetime
     round: int
+    is_unread: bool = False
 
 
 class SweptTable(BaseModel, frozen=True):
@@ -51,13 +53,19 @@ class Sweeps(BaseModel, frozen=True):
     """The sweeps of a schema.
 
     Attributes:
-        due_at: The time of the next one.
+        due_at: The time of the next one, and `at` that of the last one or of the first call.
         limit_s: The limit of the erasure in seconds during the last one, if there was one.
         by_table: The tables that need watching, by their names in lower case.
         overdue: The tables whose erasure is overdue, or cannot be in time.
     """
 
     due_at: datetime
+    at: datetime | None = None
     limit_s: int | None = None
     by_table: dict[str, SweptTable] = {}
     overdue: dict[str, Overdue] = {}
+
+    def is_waiting(self, now: datetime) -> bool:
+        """Return whether there is nothing to sweep or check before the next sweep, unless the limit has changed."""
+        is_watched = bool(self.overdue) or any(each.is_unread for table in self.by_table.values() for each in table.removals)
+        return self.at is not None and self.at <= now < self.due_at and not is_watched

@@ -20,6 +20,7 @@ from pfspark.model.output_schemas import JsonRecord
 from pfspark.model.schemas import IMAP_MAPPING, SYNC_VERIFICATIONS
 from pfspark.model.units import counted, show_span
 from pfspark.query.json_records import format_time
+from pfspark.query.syncs.call_limits import CallLimits
 from pfspark.query.syncs.sweeps import Sweeps
 from pfspark.spark.data.conversion import to_arrow
 from pfspark.storage import locations
@@ -51,7 +52,8 @@ class Hold(BaseModel, frozen=True):
         limit: The `max_delete` under which they were held.
         first_row_at: The `at` of their oldest row, which can be ahead of the system time.
         basis: A digest of what was compared to find them, if a pass need not repeat that while it stays the same.
-        subject: What is held, if it is the drop, the rebuild or the replacement of a whole table.
+        subject: What is held, if it concerns a whole table, as its drop or its first pass does.
+        effects: What an approval and a rejection do, unless the direction and the `subject` tell. See `holds.effects_of`.
     """
 
     count: int
@@ -60,6 +62,7 @@ class Hold(BaseModel, frozen=True):
     first_row_at: datetime
     basis: str = ""
     subject: str = ""
+    effects: str = ""
 
 
 class Reset(BaseModel, frozen=True):
@@ -143,6 +146,7 @@ class Call(BaseModel, frozen=True):
         unmatched: The patterns that matched no table.
         problems: The problems of the tables that have no health of their own, by the name of the table.
         exclude: The patterns that the last call without `--table` has excluded, or None if an earlier release has made it.
+        local: The tables that the `CallLimits` keep from replicating.
         included: The patterns that calls with `--table` have replicated all the same, each with the time of a recent one.
     """
 
@@ -154,6 +158,7 @@ class Call(BaseModel, frozen=True):
     unmatched: list[str] = []
     problems: dict[str, str] = {}
     exclude: list[str] | None = None
+    local: list[str] = []
     included: dict[str, datetime] = {}
 
 
@@ -173,7 +178,8 @@ class Health(BaseModel, frozen=True):
         table: The facts of a table.
         parent: The ID of the sync of the schema that makes a table's passes. The lock and the run are then the schema's.
         call: The last sign of life of a schema's sync.
-        sweeps: What a schema's sync has done to remove superseded rows from the lake.
+        limits: What the calls of a schema's sync have had in common, unless a release before 0.4.0 has made them.
+        sweeps: What the sync of a schema or a single table has done to remove superseded rows from the lake.
         moved_from: The IDs that a schema's sync had before the schema was moved, while tables still have records there.
         is_uncreated: Whether a schema's sync has tried to create its tables, but has never found the schema.
         awaited: The tables of a schema with which the site may not have caught up, and `*` if it may not know all tables.
@@ -197,6 +203,7 @@ class Health(BaseModel, frozen=True):
     table: TableFacts | None = None
     parent: str | None = None
     call: Call | None = None
+    limits: CallLimits | None = None
     sweeps: Sweeps | None = None
     moved_from: list[str] = []
     is_uncreated: bool = False

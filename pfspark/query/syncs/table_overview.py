@@ -12,18 +12,22 @@ from pfspark.model.constants import MIN_TIME
 from pfspark.model.output_schemas import JsonRecord
 from pfspark.model.units import did_you_mean
 from pfspark.query.syncs import sync_health, table_status
+from pfspark.query.syncs.call_limits import Grant
 from pfspark.query.syncs.sync_health import Health, Problem, plain_name
 from pfspark.replication.state import ReplicationState
 from pfspark.storage.snapshot import Snapshot
 
+LOCAL = "local"
+"""Stands in the `limits` of a table that the site's calls leave out."""
 _FACTS = ("rows", "lag_s", "conflicts", "last_pass", "verified_at")
 _STOPPING = (Problem.STOPPED, Problem.BLOCKED)
 """The problems of a schema that affect all its tables."""
 
 
 def records(snapshot: Snapshot, state: ReplicationState, org: str) -> list[JsonRecord]:
-    """Return a `table_status` record for each replicated table of an organization, sorted by name."""
+    """Return a `table_status` record for each table of an organization's syncs, sorted by name."""
     syncs = sync_health.read(snapshot, org=org)
+    by_id = {each.id: each for each in syncs}
     statuses = {each["sync"]: each for each in table_status.records(snapshot, state, org)}
     unpassed = defaultdict[tuple[str, str], list[JsonRecord]](list)
     for schema in syncs:
@@ -37,15 +41,23 @@ def records(snapshot: Snapshot, state: ReplicationState, org: str) -> list[JsonR
         of_schema = [each for each in statuses.get(health.parent, {}).get("problems", ()) if each["problem"] in _STOPPING]
         name = name_of(health) if names[name_of(health)] == 1 else plain_name(health.target)
         facts = {each: status.get(each) for each in _FACTS} | {"key": health.table.key}
+        facts["limits"] = grant_of(health, by_id.get(health.parent or "")).options
         found.append(_record(health, name, [*own, *status["problems"], *of_schema]) | facts)
-    by_id = {each.id: each for each in syncs}
-    found += [_record(by_id[schema], _name_in(by_id[schema], name), each) for (schema, name), each in unpassed.items()]
+    local = {(each.id, name) for each in syncs if each.call for name in each.call.local}
+    for schema_id, name in unpassed.keys() | local:
+        record = _record(by_id[schema_id], _name_in(by_id[schema_id], name), unpassed[schema_id, name])
+        found.append(record | {"limits": [LOCAL]} if (schema_id, name) in local else record)
     return sorted(found, key=lambda each: (each["table"], each["store"]))
 
 
 def name_of(health: Health) -> str:
     """Return the name of a table as its user has written it, or else its full name."""
     return (health.table and health.table.name) or plain_name(health.target)
+
+
+def grant_of(table: Health, schema: Health | None) -> Grant:
+    """Return what a call for a table's schema may do with it if it has no options."""
+    return schema.limits.grant_for(_last_part(plain_name(table.target))) if schema and schema.limits else Grant()
 
 
 def find(snapshot: Snapshot, syncs: Sequence[Health], table: str) -> Health:
@@ -74,7 +86,7 @@ def find(snapshot: Snapshot, syncs: Sequence[Health], table: str) -> Health:
 def _record(health: Health, name: str, problems: list[JsonRecord]) -> JsonRecord:
     """Return the record of a table about which nothing is known but its problems."""
     named = {"kind": "table_status", "org": health.org, "store": health.store, "table": name}
-    return named | dict.fromkeys(("key", *_FACTS)) | {"problems": problems}
+    return named | dict.fromkeys(("key", *_FACTS)) | {"limits": [], "problems": problems}
 
 
 def _without_a_pass(schema: Health, status: JsonRecord) -> Iterator[tuple[str, JsonRecord]]:
@@ -90,7 +102,7 @@ def _without_a_pass(schema: Health, status: JsonRecord) -> Iterator[tuple[str, J
 
 def _overdue_erasures(schema: Health) -> Iterator[tuple[str, JsonRecord]]:
     """Yield the name and the problem of each table whose erasure is overdue. The schema may exclude it."""
-    for name, each in schema.sweeps.overdue.items() if schema.sweeps else ():
+    for name, each in schema.sweeps.overdue.items() if schema.sweeps and not schema.table else ():
         yield name, sync_health.problem_record(Problem.OVERDUE, 1, each.since, _without_name(each.problem, schema, name))
 
 

@@ -9,9 +9,10 @@ from datetime import UTC, datetime, timedelta
 
 from pfspark import cntext
 from pfspark.errors import LakeError
+from pfspark.model.command_lines import run
 from pfspark.model.constants import BATCH_NAME_PREFIX, HIERARCHY, Action
 from pfspark.model.output_schemas import JsonRecord
-from pfspark.model.units import show_span
+from pfspark.model.units import counted, show_span
 from pfspark.query.json_records import format_time
 from pfspark.query.lookup import Lookup
 from pfspark.query.state import store_state
@@ -72,9 +73,12 @@ def describe_lag(table: JsonRecord) -> str:
 
 
 def overdue(snapshot: Snapshot, state: ReplicationState, org: str, age: timedelta) -> Iterator[str]:
-    """Yield a message for each table that lags by more than `age`, and for each schema that was not replicated for that long."""
+    """Yield a message for each table that has conflicts or lags by more than `age`, and each schema that was idle that long."""
     for each in _readable_records(snapshot, state, org):
         subject = f"sync of {sync_health.plain_name(each['target'])} at {each['store']}"
+        if each.get("conflicts"):
+            listing = run("tables", "conflicts", sync_health.plain_name(each["target"]), "--lake", snapshot.tables.where)
+            yield f"{subject}: the table has {counted(each['conflicts'], 'unsettled conflict')}. To see them, {listing}."
         if each.get("lag_since") and each["lag_s"] >= age.total_seconds():
             yield f"{subject}: the table lacks a change that is {describe_lag(each)} old"
         elif age and "last_pass" in each and "rows" not in each:

@@ -6,6 +6,7 @@ latest `at`, and a verdict on that list covers no deletion that was held later.
 
 from __future__ import annotations
 
+import copy
 import dataclasses
 from collections.abc import Mapping
 from datetime import UTC, datetime
@@ -30,12 +31,26 @@ from pfspark.sync.control.requests import AdminRequest
 from pfspark.sync.store import Store
 
 HELD = "deletion string, direction string, path string, name string"
-"""`deletion` identifies an entry and its version. `direction` is a `Wait`, and `path` that of the folder."""
+"""`deletion` identifies an entry and its version. `direction` is a `Wait` or `MERGE`, and `path` that of the folder."""
+MERGE = "both"
+"""The direction of a hold on merging a table with the replicated rows, which does not depend on whether a pass deletes."""
 REMEDY = "Run `pfspark syncs held` to approve or reject them"
 """Ends each notice about held deletions of files or mail."""
 STILL_HELD = "an earlier pass has held deletions here"
+REPLACEMENT_EFFECTS = "Approving replaces this table, and rejecting replaces those of the other sites with it"
+REBUILD_EFFECTS = "Approving sends it, and rejecting replaces this table's rows with the replicated ones"
+DELETION_EFFECTS: Mapping[str, str] = {
+    Wait.SEND: "Approving deletes them at all sites, and rejecting brings them back here, in place of what has overwritten them",
+    Wait.WRITE: "Approving deletes them here too, and rejecting brings them back at all sites",
+}
 _STORED = f"{HELD}, at timestamp"
 _TERMS = "direction string, still_holds boolean, command string, listed_at timestamp"
+
+
+def effects_of(direction: str, hold: Hold) -> str:
+    """Return what an approval and a rejection of a hold do, without the last period."""
+    of_table = REPLACEMENT_EFFECTS if direction == Wait.WRITE else REBUILD_EFFECTS
+    return hold.effects or (of_table if hold.subject else DELETION_EFFECTS[direction])
 
 
 def stored(snapshot: Snapshot, evaluator: Evaluator, health: Health) -> Relation:
@@ -64,9 +79,11 @@ class Holds:
     ) -> None:
         self._store, self._recorder, self._options = store, recorder, options
         directions = (str(Wait.SEND),) * options.sends + (str(Wait.WRITE),) * options.receives
-        self._directions = directions if options.delete or options.reset else ()  # any other pass sees no deletions
-        self._directions = (*map(str, Wait),) if options.reseed or options.refill else self._directions  # they end all
-        self.request, self.has_rejected = request if request and self._directions and not request.is_reset else None, False
+        directions = directions if options.delete or options.reset else ()  # any other pass sees no deletions
+        directions = (*map(str, Wait),) if options.reseed or options.refill else directions  # they end all
+        self._directions = (*directions, MERGE) if options.receives else directions
+        is_concerned = bool(directions) or MERGE in recorder.health.holds
+        self.request, self.has_rejected = request if request and is_concerned and not request.is_reset else None, False
         self.is_unknown = is_unknown
         self.unreadable: list[str] = []
 
@@ -74,6 +91,12 @@ class Holds:
         """Return the holds for a part of the pass that only sends. Those of the other direction stay as they are."""
         options = dataclasses.replace(self._options, direction="pull")
         return Holds(self._store, self._recorder, options, self.request, is_unknown=self.is_unknown)
+
+    def of_merging(self) -> Holds:
+        """Return only the hold on merging the table. Any held deletions stay as they are."""
+        holds = copy.copy(self)
+        holds._directions = (MERGE,)
+        return holds
 
     @property
     def health(self) -> Health:
@@ -109,12 +132,12 @@ class Holds:
         return _reviewed(deletions, stored=self.listed.node, terms=Relation.of(terms, _TERMS).node)
 
     def replace(
-        self, held: Relation | None = None, unchecked: DataFrame | None = None, *, basis: str = "", subject: str = ""
-    ) -> None:
+        self, held: Relation | None = None, unchecked: DataFrame | None = None, *, basis: str = "", subject: str = "",
+        effects: str = "",
+    ) -> None:  # fmt: skip
         """Record the `HELD` rows that remain after the pass, if any. Only the difference is written.
 
-        Each `deletion` of `unchecked` that was held stays so, with any verdict on it. For the `basis` and the `subject`, see
-        `Hold`.
+        Each `deletion` of `unchecked` that was held stays so, with any verdict on it. `Hold` describes the other arguments.
         """
         recorder, held = self._recorder, Relation.empty(struct(HELD)) if held is None else held.select(struct(HELD))
         if self._options.dry_run or (held.is_empty and not self.current):
@@ -134,8 +157,9 @@ class Holds:
             first, old = row["first_row_at"] or at, health.holds.get(row["direction"])
             since = min(old.since if old and old.first_row_at == first else first, now)
             holds[row["direction"]] = Hold(
-                count=row["count"], since=since, limit=self._options.limit, first_row_at=first, basis=basis, subject=subject
-            )
+                count=row["count"], since=since, limit=self._options.limit, first_row_at=first, basis=basis, subject=subject,
+                effects=effects,
+            )  # fmt: skip
         if holds != health.holds or not results["rows"].is_empty:
             recorder.commit(health.model_copy(update={"holds": holds}), at, results["rows"])
 

@@ -4,14 +4,16 @@
 |---|---|
 | `schema_sync` | The lock, the rounds and the watch around the calls |
 | `call` | One call, from its `request` to its `call_result` |
+| `permissions`, `stored_limits` | What a call may do with each table, given the earlier calls |
 | `matching` | Which tables have which folders |
 | `member` | One table within a call: its recorded pass and its result |
 | `catch_up` | What a new or rejoined site still waits for |
 | `discovery` | The schema and its tables |
 | `claims` | Which schema may use a folder, and whether it has moved |
-| `exclusions` | Which tables a site leaves out |
+| `exclusions` | Which tables a site's present calls leave out, for `tables wait` |
 | `missing_schema` | Whether an absent schema may have had tables |
 | `sweep`, `folder_sweep` | The removal of superseded rows from all folders, and from one |
+| `table_sweep` | The same for the folder of `sync_table` |
 | `erasure` | The schedule by which deleted values leave the lakes |
 | `results` | The result of a table |
 

@@ -9,6 +9,7 @@ import logging
 from collections import defaultdict
 from collections.abc import Collection, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
 from datetime import UTC, datetime
 from functools import partial
 
@@ -24,7 +25,7 @@ from pfspark.sync.control.clock import ClockWarnings
 from pfspark.sync.control.exclusion import Renew
 from pfspark.sync.control.health import HealthRecorder, PendingHealth, forget, storable
 from pfspark.sync.control.options import Reports
-from pfspark.sync.replicate import claims, discovery
+from pfspark.sync.replicate import claims, discovery, stored_limits
 from pfspark.sync.replicate.call_result import CallResult
 from pfspark.sync.replicate.catch_up import UNKNOWN_TABLES, CatchUp
 from pfspark.sync.replicate.exclusions import after_limited_call, after_whole_call
@@ -32,7 +33,8 @@ from pfspark.sync.replicate.matching import find_members
 from pfspark.sync.replicate.member import GROUP, THREADS, Member, Outcome, Shared, make_pass, observe_all, verify_table
 from pfspark.sync.replicate.request import SchemaRequest
 from pfspark.sync.replicate.results import table_result
-from pfspark.sync.replicate.sweep import Sweeper
+from pfspark.sync.replicate.sweep import Sweeper, SweptFolder
+from pfspark.sync.store import SchemaFolders
 from pfspark.sync.table.checks.next_pass import NotVerifiableError
 from pfspark.sync.table.checks.verification_log import record_verifications
 from pfspark.sync.table.remedies import as_problem
@@ -51,7 +53,7 @@ def make_call(request: SchemaRequest, recorder: HealthRecorder, renew: Renew, re
     result.has_edits = request.store_erasure_limit()
     # If a pass raises or the caller is interrupted, `map` starts no further one.
     with inheriting_thread_pool(site.tables.spark, THREADS) as pool, site.new_pass():
-        folders, snapshot = site.table_folders(), site.runner.last_snapshot()
+        folders, snapshot = site.read_folders(), site.runner.last_snapshot()
         shared = _read_shared(request, snapshot, recorder.health, renew)
         listed = discovery.list_names(site.tables.spark, request.schema)
         if listed is not None and recorder.health.is_uncreated and not options.verify:
@@ -59,8 +61,14 @@ def make_call(request: SchemaRequest, recorder: HealthRecorder, renew: Renew, re
         predecessors = claims.find_predecessors(
             site, request.schema, recorder.health, shared.known.values(), listed or (), request.commands
         )
-        catch_up = CatchUp(shared, folders, may_wait=options.wait)
-        members = find_members(request, listed, folders, shared, catch_up, pool, result)
+        permissions = stored_limits.find_permissions(request, shared, predecessors, folders, listed or ())
+        request = replace(request, permissions=permissions)
+        if not options.verify:  # the limits must hold even if the call is killed
+            recorder.update(limits=permissions.limits)
+        names = {name.lower() for name in (*(listed or ()), *folders.tables) if request.schema.can_have(name)}
+        result.omissions = _describe_omissions(request, names)
+        catch_up = CatchUp(shared, folders.tables, may_wait=options.wait)
+        members = find_members(request, listed, folders.tables, shared, catch_up, pool, result)
         catch_up.check(request.selects)
         has_tables = bool(members or result.by_table)
         # A recorded call reserves the folder for this schema. This one is dated an hour back, so the real one replaces it.
@@ -71,19 +79,44 @@ def make_call(request: SchemaRequest, recorder: HealthRecorder, renew: Renew, re
             result.add_outcome(member, outcome)
             reports.progress(done, len(members))
         _report_waits(request, catch_up, result, has_tables=has_tables)
+        if not (options.verify or options.dry_run):
+            limits = permissions.without(result.declined).limits
+            recorder.update(limits=limits)
+            result.has_edits |= stored_limits.store_in_folder(site, limits, folders)
     if listed is None and members and (shared.parent.is_uncreated or not shared.of_tables) and not options.verify:
         recorder.update(is_uncreated=discovery.list_names(site.tables.spark, request.schema) is None)
     _warn_once(request, result, recorder.health.call)
     if options.verify and not options.dry_run:
         record_verifications(site, {**result.verified, **_verification_of_schema(request, recorder.health, result)}, began)
     elif not (options.verify or options.is_repair or options.dry_run):
-        left_out = _left_out(members, shared, result)
-        call = Call(at=datetime.now(UTC), round=snapshot.row.round if options.receives else 0, left_out=left_out)
-        sweeps, has_swept = Sweeper(site, request.schema, request.commands, renew).run(folders, recorder.health.sweeps)
+        left_out, local = (
+            _left_out(members, shared, result),
+            sorted(name for name in names if not limits.covers(name)),
+        )
+        call = Call(at=datetime.now(UTC), round=snapshot.row.round if options.receives else 0, left_out=left_out, local=local)
+        sweeper = Sweeper(site, lambda: _swept_folders(request, site.read_folders()), renew)
+        sweeps, has_swept = sweeper.run(_swept_folders(request, folders), recorder.health.sweeps)
         _give_sign_of_life(request, recorder, call, result, sweeps, catch_up.awaited)
         result.add_sweeps(sweeps, has_edits=has_swept)
     result.by_table = dict(sorted(result.by_table.items()))
     return result
+
+
+def _swept_folders(request: SchemaRequest, folders: SchemaFolders) -> dict[str, SweptFolder]:
+    """Return the folders of which the store has a replica, including those of the tables that the call leaves out."""
+    return {
+        name: SweptFolder(each.store, each.folder, request.schema.show(name), request.commands_for(name))
+        for name, each in folders.tables.items()
+        if each.folder
+    }
+
+
+def _describe_omissions(request: SchemaRequest, names: Collection[str]) -> str | None:
+    """Return a line about what the call would do with some tables if it were the site's first, but does not, or None."""
+    if not (omissions := request.permissions.describe_omissions(names)):
+        return None
+    ends = "To end that, name the table with --table, or pass the wider option."
+    return f"Like the earlier calls for {request.schema.shown}, this one {' and '.join(omissions)}. {ends} {request.see_tables}"
 
 
 def _outcomes(
@@ -193,22 +226,20 @@ def _give_sign_of_life(
     So that idle calls do not commit each time, the last record stays unless it is an hour old, a skipped name or an unmatched
     pattern is new, or the problems or exclusions have changed. Entries about tables that the call does not select are kept.
     """
-    last = recorder.health.call or Call(at=MIN_TIME, round=0)
+    last, choices = recorder.health.call or Call(at=MIN_TIME, round=0), request.choices
     # `ignored` are the skipped names, and `unmatched` the exclusions that match nothing. `SIGN_OF_LIFE` is one hour.
     ignored = {*result.ignored, *(each for each in last.ignored if not request.selects(each.lower()))}
     # A name that cannot be a table here stays a problem only until a call excludes it.
     problems = {name: each for name, each in last.problems.items() if not (request.selects(name) or name == UNKNOWN_TABLES)}
-    problems = {name: each for name, each in problems.items() if request.tables or request.schema.can_have(name)}
+    problems = {name: each for name, each in problems.items() if choices.tables or request.schema.can_have(name)}
     problems |= {name: storable(each) for name, each in result.problems.items()}
-    unmatched = {*result.unmatched, *(last.unmatched if request.tables else ())}
+    unmatched = {*result.unmatched, *(last.unmatched if choices.tables else ())}
     is_recent = abs(call.at - last.at) < SIGN_OF_LIFE and ignored <= {*last.ignored} and unmatched <= {*last.unmatched}
     changes = {"name": request.schema.shown, "ignored": sorted(ignored), "unmatched": sorted(unmatched), "problems": problems}
     selection = (
-        after_limited_call(last, request.tables, call.at)
-        if request.tables
-        else after_whole_call(last, request.excluded_patterns, call.at)
+        after_limited_call(last, choices.tables, call.at) if choices.tables else after_whole_call(last, choices.exclude, call.at)
     )
     call = call.model_copy(update=changes | selection)
     is_same = is_recent and problems == last.problems and sweeps == recorder.health.sweeps
-    is_same &= last.model_copy(update=selection) == last
+    is_same &= last.model_copy(update=selection) == last and call.local == last.local
     recorder.record_pass(len(problems), problems, call=last if is_same else call, sweeps=sweeps, awaited=awaited)

@@ -21,6 +21,8 @@ class CallResult:
         unmatched: The warning about each pattern of `exclude` that matches no name.
         problems: The problems of the tables that have no health of their own.
         verified: The outcome of each verification by the ID of the table's sync.
+        declined: The tables whose first pass was rejected.
+        omissions: The message about what only the limits of earlier calls have kept this one from doing, if anything.
         has_edits: Whether the call has submitted any edit to the lake, which must then be sent to the other sites.
     """
 
@@ -29,6 +31,8 @@ class CallResult:
     unmatched: dict[str, str] = field(default_factory=dict)
     problems: dict[str, str] = field(default_factory=dict)
     verified: dict[str, Verification | PfsparkError] = field(default_factory=dict)
+    declined: list[str] = field(default_factory=list)
+    omissions: str | None = None
     has_edits: bool = False
 
     def add_problem(self, name: str, problem: str) -> None:
@@ -45,6 +49,8 @@ class CallResult:
             self.by_table[member.name] = outcome.result
         if outcome.result and outcome.result["problem"] and not outcome.is_recorded:
             self.problems[member.name] = outcome.result["problem"]
+        if outcome.is_declined:
+            self.declined.append(member.name)
         if outcome.verified:
             self.verified[member.sync_id] = outcome.verified
 

@@ -63,6 +63,10 @@ class Schema:
         """Return the name of one of its tables as the user would write it."""
         return f"{self.shown}.{name}" if self.path is None else f"{self.shown.rstrip('/')}/{name}"
 
+    def unqualified(self, pattern: str) -> str:
+        """Return a pattern in lower case, and without any name of this schema before it, as in `sales.salaries`."""
+        return pattern.lower().rpartition(f"{self.name}{'/' if '/' in pattern else '.'}")[2]
+
     def can_have(self, name: str) -> bool:
         """Return whether a table of another site can be created under its name, which must not be reserved or a path."""
         return not (self.is_lake_table(name) or self.is_hidden(name) or (self.path is not None and "/" in name))

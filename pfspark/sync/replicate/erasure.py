@@ -5,7 +5,7 @@ With a call and a `maintain` per day at each site, a superseded value goes throu
 1. A sweep at the site that keeps its batch rewrites that batch. Sweeps are `interval` apart.
 2. If that site has not done so after `patience`, any other does.
 3. The other sites receive the rewrite, which takes up to a day.
-4. After `RETENTION`, `maintain` deletes the former body from `content`.
+4. After `BATCH_RETENTION`, `maintain` deletes the former body from `content`.
 5. After the lake's history, `maintain` deletes the file that has it.
 """
 
@@ -15,18 +15,18 @@ from collections.abc import Iterator, Mapping
 from datetime import datetime, timedelta
 
 from pfspark.errors import RefusedError
-from pfspark.model.constants import MIN_TIME
+from pfspark.model.constants import BATCH_RETENTION, MIN_TIME
 from pfspark.model.units import show_duration
 from pfspark.query.syncs.sweeps import Removal, SweptTable
 from pfspark.storage.delta import table_creation
 from pfspark.storage.rounds import cursors, ledger_queries
-from pfspark.sync.store import Site
+from pfspark.sync.store import AnyStore, Site
 from pfspark.sync.table.change_sets import generations
 from pfspark.sync.table.remedies import Commands
 
 DAY = timedelta(days=1)
-RETENTION = timedelta(hours=12)
-"""How long a table's folder keeps the body of a deleted batch, for a pass or a verification that is still reading it."""
+DEFAULT_LIMIT = timedelta(days=60)
+"""The limit if nobody has set one. It is the shortest that Delta's default history of 30 days allows."""
 MIN_INTERVAL = timedelta(hours=12)
 RETRY_INTERVAL = timedelta(hours=1)
 """The time after which a sweep that has failed is repeated."""
@@ -53,6 +53,11 @@ def longest_history(limit: timedelta) -> timedelta:
     return min(limit - DELAYS, limit / 2)
 
 
+def default_limit(history: timedelta) -> timedelta:
+    """Return the limit of a lake with this history if nobody has set one."""
+    return max(DEFAULT_LIMIT, 2 * min(history, table_creation.MAX_HISTORY))
+
+
 def history_problem(limit: timedelta, history: timedelta, commands: Commands) -> str | None:
     """Return a clause and a remedy if a lake's history does not allow a limit, and otherwise None."""
     if limit < MIN_LIMIT:
@@ -75,44 +80,49 @@ def store_limit(site: Site, limit: timedelta | None, commands: Commands, *, dry_
     """
     if limit and (problem := history_problem(limit, table_creation.retained_history(site.tables), commands)):
         raise RefusedError(f"Nothing was changed: {problem}.")
-    if dry_run:
-        return False
-    has_restored = limit is None and site.set_retention(None, instead_of=RETENTION)
-    return site.set_erase_within(limit) or has_restored
+    return not dry_run and site.set_erase_within(limit)
 
 
-def unread_hosts(site: Site, round: int) -> list[str]:
-    """Return the peers that have not read this lake's messages up to a round. It keeps the bodies that these carry."""
-    head = site.runner.last_head()
-    peers = head.hosts[site.org].peers if site.org in head.hosts else ()
-    records = {each: cursors.peer_record(head.snapshot.row.cursors, site.org, each) for each in peers}
-    return sorted(host for host, each in records.items() if each.acknowledged < min(each.sent, round))
+def is_unread(store: AnyStore, round: int) -> bool:
+    """Return whether the ledger lacks a peer's confirmation of the messages up to a round. It keeps the bodies that they carry.
+
+    Rounds record these confirmations, and so does `maintain`, because an idle site runs no round.
+    """
+    head = store.runner.last_head()
+    peers = head.hosts[store.org].peers if store.org in head.hosts else ()
+    records = (cursors.peer_record(head.snapshot.row.cursors, store.org, each) for each in peers)
+    return any(each.acknowledged < min(each.sent, round) for each in records)
 
 
-def after_maintenance(
-    site: Site, tables: Mapping[str, SweptTable], history: timedelta, *, postponed_to: datetime | None
-) -> dict[str, SweptTable]:
+def after_reading(store: AnyStore, table: SweptTable, now: datetime) -> SweptTable:
+    """Return a table whose removals begin now if their last peer has just confirmed them."""
+    removals = [
+        each.model_copy(update={"at": now, "is_unread": False}) if each.is_unread and not is_unread(store, each.round) else each
+        for each in table.removals
+    ]
+    return table.model_copy(update={"removals": removals})
+
+
+def after_maintenance(store: AnyStore, tables: Mapping[str, SweptTable], history: timedelta) -> dict[str, SweptTable]:
     """Return the tables with only those removals whose bodies may still be in a file of the lake.
 
-    One maintenance must have deleted a body, and another one its file after the `history`. It keeps a body that a peer has yet to
-    pull, so a removal that is waiting for a peer is `postponed_to` a time, if there is one.
+    One maintenance must have deleted a body, and another one its file after the `history`.
     """
     rounds = [each.round for table in tables.values() for each in table.removals]
-    maintained = ledger_queries.maintenance_times(site.tables, min(rounds)) if rounds else []
+    maintained = ledger_queries.maintenance_times(store.tables, min(rounds)) if rounds else []
     purged_at = max((each for each in maintained if maintained[-1] - each >= history), default=MIN_TIME)
 
     def remaining(table: SweptTable) -> Iterator[Removal]:
         for each in table.removals:
-            is_new = each.at == table.at  # no peer can have read the latest rounds yet
-            if not is_new and unread_hosts(site, each.round):
-                yield each.model_copy(update={"at": postponed_to or each.at})
-            elif each.at + RETENTION > purged_at:
+            if is_unread(store, each.round):
+                yield each.model_copy(update={"is_unread": True})
+            elif each.at + BATCH_RETENTION > purged_at:
                 yield each
 
     return {name: each.model_copy(update={"removals": [*remaining(each)]}) for name, each in tables.items()}
 
 
-def delay_problem(site: Site, table: SweptTable, limit: timedelta, now: datetime, commands: Commands) -> str | None:
+def delay_problem(store: AnyStore, table: SweptTable, limit: timedelta, now: datetime, commands: Commands) -> str | None:
     """Return a clause and a remedy if a table's deleted values may have stayed longer than the limit, and otherwise None."""
     overdue = f"rows that were deleted over {show_duration(limit)} ago may still be in the lake"
     if stores := sorted({generations.store_of(each) for each, since in table.awaited.items() if now - since > limit}):
@@ -120,7 +130,7 @@ def delay_problem(site: Site, table: SweptTable, limit: timedelta, now: datetime
         return f"{cause}. Keep replicating there. If that site is gone, replace all copies with this table: {commands.reseed()}"
     if not (late := [each for each in table.removals if now - each.since > limit]):
         return None
-    if hosts := unread_hosts(site, late[0].round):
+    if hosts := store.runner.unread_by(store.org, late[0].round) if late[0].is_unread else []:
         cause = f"{overdue}, because {' and '.join(hosts)} has not received them. Its own lake is not erased either"
         return f"{cause}. Replicate there, or retire that site and delete its lake. To see it, {commands.of_lake('status')}"
     cause = f"{overdue}. They leave its files once it has been maintained for as long as it keeps its history"

@@ -4,24 +4,22 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from datetime import datetime, timedelta
-from fnmatch import fnmatchcase
 
 from pfspark.model.constants import MIN_TIME
-from pfspark.query.syncs.sync_health import Call
+from pfspark.query.syncs.call_limits import matches_any
+from pfspark.query.syncs.sync_health import Call, Health
 
 INCLUSION_LIFETIME = timedelta(days=8)
 """How long a call with `--table` overrides the exclusions. Its job may run weekly, or may have been removed."""
 INCLUSION_RENEWAL = timedelta(hours=12)
 
 
-def matches(name: str, pattern: str) -> bool:
-    """Return whether a lower-case name equals a glob pattern or matches it, ignoring the pattern's letter case."""
-    return name == pattern.lower() or fnmatchcase(name, pattern.lower())
-
-
-def is_excluded(call: Call, name: str) -> bool:
-    """Return whether a site's calls exclude the table with a lower-case name."""
-    return any(matches(name, each) for each in call.exclude or ()) and not any(matches(name, each) for each in call.included)
+def is_excluded(schema: Health, name: str) -> bool:
+    """Return whether the table with a lower-case name is local to a site, or whether its present calls exclude it."""
+    call, limits = schema.call, schema.limits
+    if limits and not limits.covers(name):
+        return True
+    return call is not None and matches_any(name, call.exclude or ()) and not matches_any(name, call.included)
 
 
 def after_whole_call(last: Call, patterns: Iterable[str], now: datetime) -> dict[str, object]:

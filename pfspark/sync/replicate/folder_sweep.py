@@ -26,7 +26,7 @@ MAX_REMOVALS = 32
 
 
 class Copy(NamedTuple):
-    """The records of a table at this site, and its SQL name unless its sync was forgotten."""
+    """The records of a table at this site, and its SQL name if another process may be synchronizing it."""
 
     records: Records
     table: str | None
@@ -86,7 +86,7 @@ def sweep_folder(sweep: FolderSweep) -> tuple[SweptTable | None, bool]:
     if sweep.limit and (removed or deleted != last.deleted):
         since, round = min([last.at, *last.awaited.values()]), sweep.store.runner.last_snapshot().row.round
         since = removals[-1].since if len(removals) >= MAX_REMOVALS else since
-        removals = [*removals[: MAX_REMOVALS - 1], Removal(since=since, at=sweep.now, round=round)]
+        removals = [*removals[: MAX_REMOVALS - 1], Removal(since=since, at=sweep.now, round=round, is_unread=True)]
     waits = {_name(each): sweep.since(each) for each in awaited}
     return SweptTable(at=sweep.now, listing=content, deleted=deleted, awaited=waits, removals=removals), bool(removed)
 

@@ -10,10 +10,10 @@ from difflib import get_close_matches
 
 from pfspark.errors import PfsparkError
 from pfspark.model.units import did_you_mean
+from pfspark.query.syncs.call_limits import matches
 from pfspark.sync.replicate import discovery
 from pfspark.sync.replicate.call_result import CallResult
 from pfspark.sync.replicate.catch_up import CatchUp
-from pfspark.sync.replicate.exclusions import matches
 from pfspark.sync.replicate.member import Member, Shared
 from pfspark.sync.replicate.missing_schema import may_have_existed
 from pfspark.sync.replicate.request import SchemaRequest
@@ -51,13 +51,14 @@ def find_members(
     local = _local_names(request, listed or (), result)
     if not catch_up.for_unknown_tables(has_tables=bool(local or folders)):  # otherwise any name may still arrive
         _warn_about_unknown_names(request, local, folders, exists=listed is not None)
-    if listed is None and folders and (options.receives or options.refill) and not (options.dry_run or options.verify):
+    receives = any(options.refill or request.permissions.of(name).options.receives for name in folders)
+    if listed is None and receives and not (options.dry_run or options.verify):
         discovery.create_schema(site.tables.spark, schema)
-    unpaired = [name for name in local if name not in folders] if options.sends else []
+    unpaired = [name for name in local if name not in folders and request.permissions.of(name).options.sends]
     examined = zip(unpaired, pool.map(lambda name: _examine(request, local[name], result), unpaired), strict=True)
     new = {name: rows for name, rows in examined if rows is not None}
     if _add_folders(request, new, folders, shared, catch_up, result):
-        folders, result.has_edits = _selected(request, site.table_folders()), True
+        folders, result.has_edits = _selected(request, site.read_folders().tables), True
     # A directory that was dropped keeps the letter case under which it has records.
     earlier = {name.lower(): name for name in (schema.name_in(each.target) for each in shared.of_tables)}
     return [*_members(request, folders, earlier | local, result)]
@@ -120,12 +121,12 @@ def _warn_about_unknown_names(
         logger.warning("Schema %s does not exist, and no table of another site has arrived for it. %s", schema, see_tables)
         return
     # All sites pass the same keys, so a name is taken for a misspelling only if it resembles a new table that is given no key.
-    without_key = {*local} - {*replicated, *request.keys}
-    for name in (each for each in request.keys if request.selects(each) and each not in names):
+    without_key = {*local} - {*replicated, *request.choices.keys}
+    for name in (each for each in request.choices.keys if request.selects(each) and each not in names):
         hint = did_you_mean(name, get_close_matches(name, without_key, cutoff=MISSPELLING_SIMILARITY))
         hint = hint or " That is expected if another site is still to send it."
         logger.warning("Schema %s has no table %s to give a key.%s %s", schema, name, hint, see_tables)
-    for pattern in request.tables:
+    for pattern in request.choices.tables:
         if not any(matches(each, pattern) for each in names):
             logger.warning("No table of %s matches %s.%s %s", schema, pattern, did_you_mean(pattern, names), see_tables)
 
@@ -134,7 +135,7 @@ def _unmatched_exclusions(request: SchemaRequest, names: Iterable[str]) -> dict[
     """Return a warning for each pattern of `exclude` that matches none of the schema's names."""
     known, warnings = {*map(str.lower, names)}, {}
     for pattern in (each for each in request.options.exclude if not any(matches(name, each) for name in known)):
-        bare = request.unqualified(pattern)
+        bare = request.schema.unqualified(pattern)
         hint = f" Patterns have no schema, so it is read as {bare}." if bare != pattern.lower() else did_you_mean(pattern, known)
         warnings[pattern] = f"No table of {request.schema.shown} matches the excluded pattern {pattern}.{hint}"
     return warnings
@@ -174,9 +175,10 @@ def _members(
             remedy = f"Leave it out of all your calls. For one, {request.commands.repeat('--exclude', glob.escape(name))}"
             result.add_problem(name, request.problem(name, "another site has it, but its name is reserved here", remedy))
             continue
+        permission = request.permissions.of(name)
         of_table = Request(
-            each.store, request.schema.table(local.get(name, name)), request.keys.get(name), request.options,
+            each.store, request.schema.table(local.get(name, name)), permission.key, permission.options,
             request.commands_for(name), is_full=request.options.verify, is_policy_exempt=request.is_policy_exempt,
-            is_from_replicate=True,
+            is_keyless=permission.is_keyless, is_from_replicate=True,
         )  # fmt: skip
         yield Member(name, of_table, each.folder, each.creator, each.superseded)

@@ -118,12 +118,14 @@ class Outcome(NamedTuple):
         has_edits: Whether its pass has submitted any edit.
         is_recorded: Whether its own health shows any problem of that result.
         verified: The outcome of its verification, which the call must record.
+        is_declined: Whether its first pass was rejected, so that it must stay local.
     """
 
     result: TableResult | None
     has_edits: bool = False
     is_recorded: bool = True
     verified: Verification | PfsparkError | None = None
+    is_declined: bool = False
 
 
 def observe_all(shared: Shared, members: Sequence[Member], pool: ThreadPoolExecutor) -> list[Member]:
@@ -259,11 +261,15 @@ def make_pass(member: Member, shared: Shared) -> Outcome:
     if not request.options.dry_run:
         Activity().log({request.store.root_path: counts}, "row")
     # The table is no longer replicated, so it keeps no health and has no result.
-    if logs and logs[-1].is_gone:
+    is_declined = bool(logs and logs[-1].is_declined and not request.options.dry_run)
+    if is_declined:
+        logger.warning("%s", " ".join(notices))
+        has_edits |= _leave_former_folders(member, shared, former)
+    if is_declined or (logs and logs[-1].is_gone):
         if member.sync_id in shared.known and not request.options.dry_run:
             forget(request.store.tables, recorder.health)
         shared.pending.rows.pop(member.sync_id, None)
-        return Outcome(None, has_edits)
+        return Outcome(None, has_edits, is_declined=is_declined)
     if not (notices or request.options.dry_run):
         has_edits |= _leave_former_folders(member, shared, former)
     result = table_result(counts, " ".join(notices) or None)

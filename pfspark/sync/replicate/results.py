@@ -14,6 +14,7 @@ class TableResult(TypedDict):
     rows_written: int
     deletions_sent: int
     rows_removed: int
+    conflicts: int
     problem: str | None
     differing: NotRequired[int]
     checksum: NotRequired[str]
@@ -31,5 +32,6 @@ def table_result(counts: Mapping[str, int] | None = None, problem: str | None = 
         rows_written=amounts["pushed"],
         deletions_sent=amounts["deleted"],
         rows_removed=amounts["expunged"],
+        conflicts=amounts["conflicts"],
         problem=problem,
     )

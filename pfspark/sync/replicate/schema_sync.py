@@ -5,24 +5,32 @@ A *round* exchanges messages with the other sites, and a *flush* runs rounds tha
 
 from __future__ import annotations
 
+import logging
 import time
 from collections.abc import Callable
 from contextlib import nullcontext
+from dataclasses import replace
 
-from pfspark.errors import LakeError, OtherWriterError, PfsparkError, RefusedError
+from pfspark.errors import LakeError, OtherWriterError, PfsparkError, RefusedError, UsageError
+from pfspark.model.units import counted
 from pfspark.query.syncs import sync_health
+from pfspark.query.syncs.call_limits import CallLimits
+from pfspark.query.syncs.sync_health import Health
 from pfspark.sync.control.exclusion import Renew, exclusive
-from pfspark.sync.control.health import HealthRecorder, new_health, read_health, sync_id
+from pfspark.sync.control.health import HealthRecorder, new_health, read_health
 from pfspark.sync.control.options import Reports
 from pfspark.sync.control.supervision import delegate_reset, keep_watching
 from pfspark.sync.control.watch import Outcome, Rounds
 from pfspark.sync.replicate.call import make_call
 from pfspark.sync.replicate.call_result import CallResult
+from pfspark.sync.replicate.permissions import after_call
 from pfspark.sync.replicate.request import SchemaRequest
 from pfspark.sync.replicate.results import CHANGES, TableResult, table_result
 from pfspark.sync.table.remedies import as_problem, completing_errors
 from pfspark.sync.table.table_sync import reporting_failures
 from pfspark.sync.tree.summaries import Deferred
+
+logger = logging.getLogger(__name__)
 
 MIN_PAUSE_S = 5.0
 """The least time for which a watch leaves the tables alone, unless a round brings changes."""
@@ -37,23 +45,45 @@ def replicate(request: SchemaRequest, reports: Reports, on_pass: OnPass, *, runs
     `on_pass` receives the results of each call. Without `runs_rounds`, a single call exchanges nothing with other sites.
     """
     site, options, target = request.site, request.options, request.schema.target
-    if (results := _delegate(request, reports)) is None:
+    if (results := _delegate(*_find_sync(request), reports) if options.is_repair else None) is None:
         is_read_only = options.dry_run or request.options.verify
         scope = {"org": site.org, "store": site.name, "endpoint": target}
         with nullcontext(lambda: None) if is_read_only else exclusive(site.tables, scope, is_deferred=True) as renew:
-            health = read_health(site, target) or new_health(site, target, target)
+            request, health = _find_sync(request)
             recorder = HealthRecorder(site.tables, health, options)
             if options.watch:
                 watched = _WatchedSchema(request, recorder, on_pass)
-                keep_watching(site, watched, recorder, watched.with_renewal, options, reports, renew)
+                keep_watching(request.site, watched, recorder, watched.with_renewal, options, reports, renew)
             # This call has the lock, so a watch that is still on record has ended.
             if health.process and not (is_read_only or options.is_repair):
                 recorder.update(run=None, process=None)
             results = _call_once(request, recorder, renew, reports, runs_rounds=runs_rounds and not is_read_only)
     else:
-        request.store_erasure_limit()
+        _find_sync(request)[0].store_erasure_limit()
     on_pass(results)
     return results
+
+
+def _find_sync(request: SchemaRequest) -> tuple[SchemaRequest, Health]:
+    """Return the health of the schema's sync, and the request for the folder of the earlier calls if it names none.
+
+    Raises:
+        UsageError: If it names none, and these calls have used several others.
+    """
+    site, target = request.site, request.schema.target
+    if (health := read_health(site, target)) or request.names_folder:
+        return request, health or new_health(site, target, target)
+    earlier = [
+        each for each in sync_health.read(site.runner.last_snapshot(), org=site.org, store=site.name) if each.target == target
+    ]
+    if len(earlier) > 1:
+        folders = " and ".join(each.folder for each in earlier)
+        raise UsageError(f"Schema {request.schema.shown} is replicated through {folders}. Name one of them with --folder.")
+    return (
+        (replace(request, site=site.at(earlier[0].folder)), earlier[0])
+        if earlier
+        else (request, new_health(site, target, target))
+    )
 
 
 def _call_once(
@@ -71,6 +101,8 @@ def _call_once(
             # Keep the right to run the lake's rounds until `release_writer` below.
             rounds.run(flush=True, keeps_writer=True)
         result = _recorded_call(request, recorder, renew, reports)
+        if result.omissions:
+            logger.warning("%s", result.omissions)
         if runs_rounds and result.has_edits:
             rounds.run(flush=True)
     finally:
@@ -97,25 +129,24 @@ def _recorded_call(request: SchemaRequest, recorder: HealthRecorder, renew: Rene
         raise
 
 
-def _delegate(request: SchemaRequest, reports: Reports) -> dict[str, TableResult] | None:
+def _delegate(request: SchemaRequest, health: Health, reports: Reports) -> dict[str, TableResult] | None:
     """Hand a reset, a reseed or a refill to the process that is watching the schema, and return its results by table.
 
-    That process holds the lock, so this one could not make the repair. Return None if this process must do the work: the call is
-    no repair, nobody is watching, or a reseed names a key, which a request to the watcher cannot express.
+    That process holds the lock, so this one could not make the repair. Return None if this process must do the work: nobody is
+    watching, or a reseed names a key, which a request to the watcher cannot express.
     """
-    options, results, notices = request.options, {}, list[str]()
-    folders = request.site.table_folders() if options.is_repair else {}
-    selected = {name: each.store for name, each in folders.items() if request.selects(name)}
-    if not selected or (options.reseed and any(request.keys.get(name) is not None for name in selected)):
+    limits, results, notices = after_call(health.limits or CallLimits(), request.choices, ()), {}, list[str]()
+    request = replace(request, permissions=replace(request.permissions, limits=limits))
+    selected = {name: each.store for name, each in request.site.read_folders().tables.items() if request.selects(name)}
+    if not selected or (request.options.reseed and not selected.keys().isdisjoint(request.choices.keys)):
         return None
     # The watcher knows a directory in its own letter case, whereas the folders have lower-case names.
     syncs = sync_health.read(request.site.runner.last_snapshot(), org=request.site.org, store=request.site.name)
-    parent = sync_id(request.site, request.schema.target)
-    targets = {request.schema.name_in(each.target).lower(): each.target for each in syncs if each.parent == parent}
+    targets = {request.schema.name_in(each.target).lower(): each.target for each in syncs if each.parent == health.id}
     collecting = reports._replace(left_out=lambda _, reason: notices.append(reason))
     for name, store in selected.items():
         notices.clear()
-        shown = request.schema.show(name)
+        shown, options = request.schema.show(name), request.permissions.of(name).options
         try:
             with completing_errors(shown, request.commands_for(name)):
                 counts = delegate_reset(store, targets[name], options, collecting) if name in targets else None
@@ -145,6 +176,7 @@ class _WatchedSchema:
         self._request, self._recorder, self._on_pass, self.lock_name = request, recorder, on_pass, request.schema.target
         self._renew: Renew = lambda: None
         self._next_call = 0.0
+        self._omissions: str | None = None
 
     def with_renewal(self, renew: Renew) -> _WatchedSchema:
         """Set the function with which later calls extend the lock on the schema, and return this object."""
@@ -167,9 +199,15 @@ class _WatchedSchema:
         is_idle = not any(any(each[name] for name in CHANGES) for each in result.by_table.values())
         # Idle calls take at most half of the time, however many tables there are.
         self._next_call = time.monotonic() + max(MIN_PAUSE_S, time.monotonic() - began if is_idle else 0)
+        if result.omissions not in (None, self._omissions):
+            logger.warning("%s", result.omissions)
+        self._omissions = result.omissions
         for name, each in result.by_table.items():
             if each["problem"]:
                 reports.left_out(name, each["problem"])
+            if each["conflicts"]:
+                listing = self._request.commands.of_lake("tables", "conflicts", name)
+                logger.warning("Table %s has %s. To see them, %s.", name, counted(each["conflicts"], "new conflict"), listing)
         self._on_pass(result.by_table)
         # The watch loop gets no row counts, only whether there are edits to send.
         return Outcome({}, result.has_edits)

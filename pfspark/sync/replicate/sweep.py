@@ -1,15 +1,16 @@
 """Remove superseded rows from the folders of all tables of a schema, including those that this site excludes or only receives.
 
-A pass prunes only the batches that its own store keeps. A *sweep* follows some of the calls, and covers the rest. If the schema
-has a limit for the erasure (see `erasure`), it removes all superseded values. Otherwise it does so only if they outweigh a table.
+A pass prunes only the batches that its own store keeps. A *sweep* follows some of the calls, and covers the rest. It removes all
+superseded values (see `erasure`). If users have turned that off, it does so only if they outweigh a table.
 """
 
 from __future__ import annotations
 
 import logging
-from collections.abc import Collection, Iterator, Mapping, Sequence
-from dataclasses import dataclass, replace
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
+from typing import NamedTuple
 
 from pfspark.errors import OtherWriterError, PfsparkError
 from pfspark.query.syncs import sync_health
@@ -19,10 +20,9 @@ from pfspark.storage.delta import table_creation
 from pfspark.sync.control.exclusion import Renew
 from pfspark.sync.control.health import storable
 from pfspark.sync.replicate import erasure
-from pfspark.sync.replicate.discovery import Schema
 from pfspark.sync.replicate.folder_sweep import Copy, FolderSweep, sweep_folder
 from pfspark.sync.replicate.member import GROUP
-from pfspark.sync.store import Site, TableFolder
+from pfspark.sync.store import AnyStore, Store
 from pfspark.sync.table.change_sets import generations
 from pfspark.sync.table.change_sets.listing import Folder, Listing, Position, read_contents
 from pfspark.sync.table.remedies import Commands, as_problem, completing_errors
@@ -32,50 +32,63 @@ from pfspark.sync.table.table_sync import reporting_failures
 logger = logging.getLogger(__name__)
 
 
+class SweptFolder(NamedTuple):
+    """The folder of a table of which the store has a replica, with the table's name and the commands for messages about it."""
+
+    store: Store
+    folder: Folder
+    shown: str
+    commands: Commands
+
+
 @dataclass(frozen=True)
 class Sweeper:
-    """The schema to sweep. `renew` extends the lock on it."""
+    """The folders of one sync.
 
-    site: Site
-    schema: Schema
-    commands: Commands
+    Attributes:
+        read_folders: Returns them as they are now, by the names of their tables.
+        renew: Extends the sync's lock.
+        locked: The SQL name of a table whose lock the caller holds.
+    """
+
+    site: AnyStore
+    read_folders: Callable[[], Mapping[str, SweptFolder]]
     renew: Renew
+    locked: str | None = None
 
-    def run(self, folders: Mapping[str, TableFolder], last: Sweeps | None) -> tuple[Sweeps, bool]:
+    def run(self, folders: Mapping[str, SweptFolder], last: Sweeps | None) -> tuple[Sweeps, bool]:
         """Sweep if that is due, and check the erasure. Return what to remember, and whether any edit was submitted.
 
-        `folders` has those of all tables at the start of the call. A call that is not due and has no limit reads nothing.
+        `folders` are those at the start of the call. A call that is not due reads nothing, unless a limit is set or exceeded.
         """
-        now = datetime.now(UTC)
-        replicated = {name: each.folder for name, each in folders.items() if each.folder}
-        limit = min((each.erase_within for each in replicated.values() if each.erase_within), default=None)
+        now, settings = datetime.now(UTC), [each.folder.erase_within for each in folders.values()]
+        declared = min((each for each in settings if each), default=None)
+        limit = declared or (None if False in settings else erasure.DEFAULT_LIMIT)
         limit_s, interval = int(limit.total_seconds()) if limit else None, erasure.interval(limit)
         if last is None or last.limit_s != limit_s:
-            tables = last.by_table if last and last.limit_s and limit else {}
-            last = Sweeps(due_at=now if limit else now + interval, limit_s=limit_s, by_table=tables)
+            tables, is_urgent = last.by_table if last and last.limit_s and limit else {}, limit and (declared or last)
+            last = Sweeps(due_at=now if is_urgent else now + interval, at=now, limit_s=limit_s, by_table=tables)
         # A sweep that is due too far ahead was scheduled by a wrong clock. One on a rolled-back lake would reuse change numbers.
         is_due = not now < last.due_at <= now + interval and not self.site.runner.is_rolled_back(self.site.org)
         sweeps, has_edits = self._sweep(last, limit, now) if is_due else (last, False)
-        return self._check(sweeps, replicated.keys(), limit, now, is_swept=is_due) if limit else sweeps, has_edits
-
-    def _commands_for(self, name: str) -> Commands:
-        return replace(self.commands, table=name)
+        return self._check(sweeps, folders, declared, now, is_swept=is_due) if limit else sweeps, has_edits
 
     def _sweep(self, last: Sweeps, limit: timedelta | None, now: datetime) -> tuple[Sweeps, bool]:
-        """Sweep each folder of which the store has a replica. One that fails does not stop the others."""
+        """Sweep each folder. One that fails does not stop the others."""
         self.renew()
-        has_edits, tables = bool(limit) and self.site.set_retention(erasure.RETENTION), dict[str, SweptTable]()
+        has_edits, tables, unswept = False, dict[str, SweptTable](), SweptTable(at=min(last.at or now, now))
         with self.site.new_pass():
-            folders = [(name, each.store, each.folder) for name, each in sorted(self.site.table_folders().items()) if each.folder]
+            folders = sorted(self.read_folders().items())
         forgotten = self._forgotten_copies() if limit else []
-        for group in (folders[first : first + GROUP] for first in range(0, len(folders), GROUP)):
-            copies = self._copies([folder for _, _, folder in group])
-            contents = read_contents(self.site.current(), [_position(folder, copies[folder.id]) for _, _, folder in group])
-            for name, store, folder in group:
-                earlier, shown = last.by_table.get(name, SweptTable(at=now)), self.schema.show(name)
+        for group in (dict(folders[first : first + GROUP]) for first in range(0, len(folders), GROUP)):
+            copies = self._copies([each.folder for each in group.values()])
+            positions = [_position(each.folder, copies[each.folder.id]) for each in group.values()]
+            contents = read_contents(self.site.current(), positions)
+            for name, (store, folder, shown, commands) in group.items():
+                earlier = last.by_table.get(name, unswept)
                 subject = f"Table {shown}: its deleted rows cannot be removed from the lake"
                 try:
-                    with completing_errors(shown, self._commands_for(name)), reporting_failures(subject):
+                    with completing_errors(shown, commands), reporting_failures(subject):
                         listing = contents.listing(folder)
                         of_folder = [*copies[folder.id], *(each for each in forgotten if _needs_folder(each, listing))]
                         swept, is_changed = sweep_folder(FolderSweep(store, listing, of_folder, limit, earlier, now, self.renew))
@@ -87,7 +100,8 @@ class Sweeper:
                     swept, is_changed = earlier.model_copy(update={"failure": storable(failure)}), True
                 tables |= {name: swept} if swept else {}
                 has_edits |= is_changed
-        return last.model_copy(update={"due_at": _next_sweep(tables.values(), limit, now), "by_table": tables}), has_edits
+        updates = {"due_at": _next_sweep(tables.values(), limit, now), "at": now, "by_table": tables}
+        return last.model_copy(update=updates), has_edits
 
     def _evaluator(self) -> Evaluator:
         return Evaluator(self.site.tables.session, self.site.runner.materializer)
@@ -99,7 +113,8 @@ class Sweeper:
         pairs = {each.table.pair: each for each in syncs if each.table and each.folder.lower() in ids}
         copies: dict[str, list[Copy]] = {each.id: [] for each in folders}
         for pair, records in read_all_records(site.tables, self._evaluator(), [*pairs]).items() if pairs else ():
-            copies[ids[pairs[pair].folder.lower()]].append(Copy(records, pairs[pair].target))
+            target = pairs[pair].target
+            copies[ids[pairs[pair].folder.lower()]].append(Copy(records, None if target == self.locked else target))
         return copies
 
     def _forgotten_copies(self) -> list[Copy]:
@@ -109,28 +124,36 @@ class Sweeper:
         pairs -= {each.table.pair for each in sync_health.read(tables.recent_snapshot()) if each.table} if pairs else set()
         return [Copy(each, None) for each in read_all_records(tables, self._evaluator(), [*pairs]).values()] if pairs else []
 
-    def _check(self, sweeps: Sweeps, names: Collection[str], limit: timedelta, now: datetime, *, is_swept: bool) -> Sweeps:
+    def _check(
+        self, sweeps: Sweeps, folders: Mapping[str, SweptFolder], declared: timedelta | None, now: datetime, *, is_swept: bool
+    ) -> Sweeps:
         """Forget the removals that maintenance has completed, and note the tables whose erasure is overdue."""
-        history, tables = table_creation.retained_history(self.site.tables), sweeps.by_table
-        if is_swept or any(now - each.since > limit for table in tables.values() for each in table.removals):
-            tables = erasure.after_maintenance(self.site, tables, history, postponed_to=sweeps.due_at if is_swept else None)
+        tables = {name: erasure.after_reading(self.site, each, now) for name, each in sweeps.by_table.items()}
+        starts = [since for each in tables.values() for since in (*each.awaited.values(), *(one.since for one in each.removals))]
+        is_late = any(now - each > (declared or erasure.DEFAULT_LIMIT) for each in starts)
+        problems = {name: each.failure for name, each in tables.items() if each.failure and name in folders}
+        if declared or is_swept or is_late:
+            history = table_creation.retained_history(self.site.tables)
+            tables = erasure.after_maintenance(self.site, tables, history) if is_swept or is_late else tables
+            problems = dict(self._delays(tables, folders, declared, history, now)) | problems
         overdue = {
             name: Overdue(since=sweeps.overdue[name].since if name in sweeps.overdue else now, problem=storable(problem))
-            for name, problem in self._problems(tables, names, limit, history, now)
+            for name, problem in problems.items()
         }
         return sweeps.model_copy(update={"by_table": tables, "overdue": overdue})
 
-    def _problems(
-        self, tables: Mapping[str, SweptTable], names: Collection[str], limit: timedelta, history: timedelta, now: datetime
-    ) -> Iterator[tuple[str, str]]:
-        """Yield the name and the message of each table whose erasure is overdue, has failed or cannot be in time."""
-        of_lake = erasure.history_problem(limit, history, self.commands)
-        for name in names:
-            table = tables.get(name, SweptTable(at=now))
-            if table.failure:
-                yield name, table.failure
-            elif notice := of_lake or erasure.delay_problem(self.site, table, limit, now, self._commands_for(name)):
-                yield name, as_problem(self.schema.show(name), notice)
+    def _delays(
+        self, tables: Mapping[str, SweptTable], folders: Mapping[str, SweptFolder], declared: timedelta | None,
+        history: timedelta, now: datetime,
+    ) -> Iterator[tuple[str, str]]:  # fmt: skip
+        """Yield the name and the message of each table whose erasure is overdue, or cannot be in time."""
+        limit = declared or erasure.default_limit(history)
+        for name, each in folders.items():
+            of_lake = declared and erasure.history_problem(declared, history, each.commands)
+            if notice := of_lake or erasure.delay_problem(
+                self.site, tables.get(name, SweptTable(at=now)), limit, now, each.commands
+            ):
+                yield name, as_problem(each.shown, notice)
 
 
 def _position(folder: Folder, copies: Sequence[Copy]) -> Position:

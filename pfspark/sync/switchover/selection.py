@@ -36,10 +36,9 @@ def select_tables(lake: Tables, org: str, names: Sequence[str]) -> list[Health]:
     excluded = []
     for schema in syncs:
         for name, health in _listed_tables(lake, schema) if schema.call else ():
-            assert schema.call is not None
             if (health.store, health.target) in known:
                 continue
-            if is_excluded(schema.call, name) and not names:
+            if is_excluded(schema, name) and not names:
                 excluded.append(table_overview.name_of(health))
             else:
                 known[health.store, health.target] = health

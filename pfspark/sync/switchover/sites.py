@@ -90,7 +90,7 @@ class LakeView:
             health,
             self._records[facts.pair].unsettled_states if facts else (),
             [*(self._problems(health) if health else ()), *(self._inherited_problems(schema, name) if schema else ())],
-            is_excluded=bool(call and is_excluded(call, name)),
+            is_excluded=schema is not None and is_excluded(schema, name),
             is_older_release=call.exclude is None if call else bool(facts and not facts.can_be_awaited),
         )
 

@@ -1,4 +1,4 @@
-"""List the versions of a table's rows that have lost a conflict. This reads the batches, so it needs no pass.
+"""List the versions of a table's rows that have lost a conflict, and their winners. This reads the batches, so it needs no pass.
 
 If two sites edit a row concurrently, one version wins everywhere. The other stays in the batches of the table's folder.
 """
@@ -6,57 +6,132 @@ If two sites edit a row concurrently, one version wins everywhere. The other sta
 from __future__ import annotations
 
 from collections.abc import Collection
+from dataclasses import dataclass
+from functools import cached_property
 
-from pyspark.sql import DataFrame
+from pyspark.errors import AnalysisException
+from pyspark.sql import Column, DataFrame
 from pyspark.sql import functions as F
+from pyspark.sql.types import StructField, StructType
 
 from pfspark import cnset
 from pfspark.errors import UsageError
 from pfspark.query.lookup import Lookup
-from pfspark.rules import row_versions
+from pfspark.rules import row_conflicts, row_versions
 from pfspark.spark.data.relation import Relation
-from pfspark.sync.table.change_sets.batches import open_batches
-from pfspark.sync.table.change_sets.listing import Position, list_change_sets, open_folder
+from pfspark.spark.runtime.quiet_logging import suppress_error_logs
+from pfspark.storage.failures import short_cause
+from pfspark.sync.table.change_sets.batches import BatchReader, open_batches
+from pfspark.sync.table.change_sets.listing import Listing, Position, list_change_sets, open_folder
+from pfspark.sync.table.comparing.values import composed_rows
 from pfspark.sync.table.rows import columns
-from pfspark.sync.table.rows.sizing import for_join, reusable
-from pfspark.sync.table.table_sync import reporting_failures
+from pfspark.sync.table.rows.row_identity import RowIdentity
+from pfspark.sync.table.rows.sizing import for_join, lazy, reusable
 
 ADDED_COLUMNS = ("_store", "_at", "_deleted")
+WINNER_COLUMNS = ("_winner", "_differs")
+_SELECTED = "_selected"
 
 
-def row_conflicts(lookup: Lookup, org: str, store: str, folder: str, path: str) -> DataFrame:
-    """Return the row versions that have lost a conflict in a folder, given its ID and, for messages, its `path`.
+@dataclass(frozen=True)
+class Conflicts:
+    """The conflicts of a folder.
 
-    The table's columns are followed by `_store` (where the version was made), `_at` (when) and `_deleted` (whether it is a
-    deletion). Raise UsageError if the folder has no table.
+    Attributes:
+        schema: The portable schema of its rows.
+        reader: Its change sets, or none if it has no conflicts.
+        versions: Their versions without values.
+        losers: The `row_versions.IDENTITY` of each losing version, materialized.
     """
+
+    listing: Listing
+    schema: StructType
+    reader: BatchReader
+    versions: Relation
+    losers: Relation
+
+    @cached_property
+    def contested(self) -> Relation:
+        """The `row_versions.CONTESTED` keys that have a loser, materialized."""
+        return self.listing.lookup.evaluator.run(row_versions.heads_of(self.versions.node, keys=self.losers.node))
+
+    def rows_of(self, keys: Relation) -> DataFrame:
+        """Return the row that a table shows for the winner of some `CONTESTED` keys, and whether that `is_deleted`."""
+        evaluator, versions, names = self.listing.lookup.evaluator, self.reader.with_values(), columns.value_names(self.schema)
+        live = composed_rows(
+            evaluator.spark, evaluator.run(row_versions.live_heads(keys.node, with_losers=True)), versions, self.schema
+        )
+        deletions = for_join(evaluator.spark, keys).where("winner.hash is null").select("key", "winner.origin", "winner.cn")
+        deleted = versions.join(deletions, [*row_versions.IDENTITY], "left_semi")
+        return live.select("key", *names, F.lit(False).alias("is_deleted")).union(deleted.select("key", *names, F.lit(True)))
+
+    def listed(self, *, with_winners: bool) -> DataFrame:
+        """Return the losing versions as `Lake.table_conflicts` does."""
+        evaluator, described = self.listing.lookup.evaluator, self._described(with_winners=with_winners).drop(_SELECTED)
+        if self.losers.is_empty:
+            return described
+        # Compute the result in the session that suits its size, and return it in the user's session.
+        plan = Relation(lambda _spark: described, schema=described.schema, estimated_rows=self.reader.count)
+        return evaluator.user_dataframe(evaluator.move_to_executors(Relation.lazy(evaluator.sized_dataframe(plan))))
+
+    def selected(self, condition: str | None) -> Relation:
+        """Return the `SELECTED` versions whose `listed` row meets an SQL condition. Raise UsageError if that is invalid."""
+        try:
+            with suppress_error_logs():
+                rows = self._described(with_winners=condition is not None).where(condition or "true").select(f"{_SELECTED}.*")
+                return self.listing.lookup.evaluator.run(lazy(rows, row_conflicts.SELECTED, self.reader.count).node)
+        except AnalysisException as error:
+            raise UsageError(f"Invalid condition {condition!r}: {short_cause(error)}. Nothing was changed.") from error
+
+    def _described(self, *, with_winners: bool) -> DataFrame:
+        """Return the losers under the names that users see, each with its `SELECTED` columns as a struct."""
+        spark, values = self.listing.lookup.evaluator.spark, columns.value_names(self.schema)
+        losers = self.reader.with_values().join(for_join(spark, self.losers), [*row_versions.IDENTITY], "left_semi")
+        selected = F.struct(*row_versions.IDENTITY, "hash").alias(_SELECTED)
+        described = [*self._named(values, cnset.store_of("origin"), F.col("made_at"), F.isnull("hash")), selected]
+        if not with_winners:
+            return losers.select(*described)
+        winners = self.rows_of(self.contested).toDF("key", *(f"winning_{each}" for each in values), "is_winner_deleted")
+        heads = for_join(spark, self.contested).selectExpr("key", "winner.origin AS winning_origin", "winner.made_at AS won_at")
+        winning = [f"winning_{each}" for each in values]
+        winner = self._named(winning, cnset.store_of("winning_origin"), F.col("won_at"), F.col("is_winner_deleted"))
+        differs = F.when(F.isnull("hash") | F.col("is_winner_deleted"), F.array()).otherwise(self._differing(values, winning))
+        added = (each.alias(name) for each, name in zip((F.struct(*winner), differs), WINNER_COLUMNS, strict=True))
+        return losers.join(winners.hint("merge"), "key").join(heads, "key").select(*described, *added)
+
+    def _named(self, values: list[str], *added: Column) -> list[Column]:
+        """Return the values of a version under the names of the table's columns, followed by the `ADDED_COLUMNS`."""
+        names = (*(_unreserved(name, self.schema.names) for name in self.schema.names), *ADDED_COLUMNS)
+        return [value.alias(name) for value, name in zip((*map(F.col, values), *added), names, strict=True)]
+
+    def _differing(self, first: list[str], second: list[str]) -> Column:
+        """Return the names of the columns in which two rows differ. Their hashes decide, because not all types have equality."""
+
+        def hash_of(field: StructField, value: str) -> Column:
+            return F.expr(RowIdentity(StructType([field]), (), [value]).hash)
+
+        pairs = zip(self.schema, first, second, strict=True)
+        names = (F.when(hash_of(field, one) != hash_of(field, other), field.name) for field, one, other in pairs)
+        return F.array_compact(F.array(*names))
+
+
+def read_conflicts(lookup: Lookup, org: str, store: str, folder: str, path: str) -> Conflicts:
+    """Find the conflicts of a folder, given its ID and, for messages, its `path`. Raise UsageError if it has no table."""
     listing, evaluator = list_change_sets(lookup, Position(open_folder(lookup, org, store, folder, path))), lookup.evaluator
     if not listing.sets:
         raise UsageError(f"Folder {path} has no table at {store}. Synchronize one with it, or run rounds until its rows arrive.")
     schema = listing.schema(each.manifest for each in listing.sets)
     has_rivals = len({each.writer for each in listing.complete}) > 1
-    with reporting_failures(f"The conflicts of folder {path} cannot be listed"):
-        reader = open_batches(listing, listing.complete if has_rivals else (), schema)
-        losers = evaluator.run(row_versions.conflicts(reusable(evaluator, reader.versions()).node))
-        if losers.is_empty:
-            reader = open_batches(listing, (), schema)
-        rows = reader.with_values().join(for_join(evaluator.spark, losers), [*row_versions.IDENTITY], "left_semi")
-        described = rows.select(
-            *columns.value_names(schema), cnset.store_of("origin").alias("store"), "made_at", F.isnull("hash").alias("is_deleted")
-        )
-        # Compute the result in the session that suits its size, and return it in the user's session.
-        plan = Relation(lambda _spark: described, schema=described.schema, estimated_rows=reader.count)
-        result = (
-            described
-            if losers.is_empty
-            else evaluator.user_dataframe(evaluator.move_to_executors(Relation.lazy(evaluator.sized_dataframe(plan))))
-        )
-    return result.toDF(*(_unreserved(name, schema.names) for name in schema.names), *ADDED_COLUMNS)
+    reader = open_batches(listing, listing.complete if has_rivals else (), schema)
+    versions = reusable(evaluator, reader.versions())
+    if (losers := evaluator.run(row_versions.conflicts(versions.node))).is_empty:
+        reader = open_batches(listing, (), schema)
+    return Conflicts(listing, schema, reader, reader.versions() if losers.is_empty else versions, losers)
 
 
 def _unreserved(name: str, names: Collection[str]) -> str:
-    """Return the name of a table's column, with underscores appended if it is that of one of the `ADDED_COLUMNS`."""
-    taken = {*ADDED_COLUMNS, *(each.lower() for each in names if each != name)}
+    """Return the name of a table's column, with underscores appended if it is that of an added column."""
+    taken = {*ADDED_COLUMNS, *WINNER_COLUMNS, _SELECTED, *(each.lower() for each in names if each != name)}
     while name.lower() in taken:
         name += "_"
     return name

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from typing import NamedTuple
 
+from pfspark.query.syncs.sweeps import Sweeps
 from pfspark.query.syncs.sync_health import TableFacts
 from pfspark.sync.control.options import Counts, Reports
 from pfspark.sync.tree.sync_pass import COUNTS
@@ -40,11 +41,13 @@ class PassLog:
 
     Attributes:
         counts: The numbers of rows that were sent (`pulled`), written here (`pushed`), already on both sides (`known`), sent
-            as deletions (`deleted`), removed here (`expunged`) and left out (`unkept`).
+            as deletions (`deleted`), removed here (`expunged`) and left out (`unkept`), and the new `conflicts`.
         has_edits: Whether the pass has submitted any edit.
         warning: A risk of the table's storage, for `pfspark syncs list`.
         facts: The table's other facts for that list. They start as those of the last pass.
+        sweeps: What the sync of a single table has done to erase superseded rows.
         is_gone: Whether the table's replication has ended, and no table is left here.
+        is_declined: Whether an administrator has rejected its first pass.
         previous_version: The version of the table that still has the rows which a refill has discarded.
     """
 
@@ -52,7 +55,8 @@ class PassLog:
         self._path, self.reports = path, reports
         self.counts, self.has_edits = Counter[str](), False
         self.warning: str | None = None
-        self.facts, self.is_gone = facts, False
+        self.facts, self.is_gone, self.is_declined = facts, False, False
+        self.sweeps: Sweeps | None = None
         self.previous_version: int | None = None
 
     def report(self, *notices: Notice) -> None:
@@ -62,9 +66,10 @@ class PassLog:
             self.reports.left_out(self._path, each.text)
 
     def health_changes(self) -> dict[str, object]:
-        """Return the storage warning and the table's facts, as updates to the status that `pfspark syncs list` shows."""
-        return {"warning": self.warning, "table": self.facts}
+        """Return what the pass has found, as updates to the status that `pfspark syncs list` shows."""
+        return {"warning": self.warning, "table": self.facts, "sweeps": self.sweeps}
 
     def result(self) -> Counts:
-        """Return the row counts as `Lake.sync_table` does: `{folder path: {name of count: rows}}`, including zeros."""
-        return {self._path: {name: self.counts[name] for name in COUNTS}}
+        """Return the row counts as `Lake.sync_table` does: `{folder path: {name of count: rows}}`."""
+        names = (*COUNTS, "conflicts") if self.counts["conflicts"] else COUNTS
+        return {self._path: {name: self.counts[name] for name in names}}

@@ -13,6 +13,7 @@ from dataclasses import dataclass, replace
 
 from pfspark.errors import OtherWriterError, PfsparkError, RefusedError
 from pfspark.model.command_lines import DECIDE, optional, run, run_sql
+from pfspark.query.syncs.call_limits import Grant
 from pfspark.storage.delta.quoting import identifier
 from pfspark.sync.control.options import DIRECTIONS, Options
 
@@ -42,6 +43,7 @@ class Commands:
         table: The name of one table within the schema of `replicate`, or None for the whole schema or for `sync`.
         key: The key columns that the user has passed for the table. They are empty for a table without a key.
         of_schema: The options with which the user has selected tables of the schema, and has given them keys.
+        usual: What the command does with the table if it has no options.
         is_changed: Whether the key or the options differ from the user's, so that a running watch cannot do the same.
     """
 
@@ -51,6 +53,7 @@ class Commands:
     table: str | None = None
     key: tuple[str, ...] | None = None
     of_schema: tuple[str, ...] = ()
+    usual: Grant = Grant()
     is_changed: bool = False
 
     def repeat(self, *flags: str) -> str:
@@ -125,12 +128,12 @@ class Commands:
         return ["--table", glob.escape(self.table), *key_options({self.table: self.key})]
 
     def _limits(self) -> list[str]:
-        """Return the options that differ from the command's defaults: `replicate` does everything, and `sync` only sends."""
-        options, is_replicate = self.options, self.call[0] == "replicate"
+        """Return the options without which the command would do more, or less, than it should."""
+        options, usual = self.options, self.usual
         # Translate the internal name of the direction, such as "pull", to that of the command line, such as "send".
         direction = {stored: name for name, stored in DIRECTIONS.items()}.get(options.direction, options.direction)
-        words = [] if direction == ("both" if is_replicate else "send") else ["--direction", direction]
-        words += [] if options.delete == is_replicate else ["--delete" if options.delete else "--no-delete"]
+        words = [] if options.direction == usual.direction else ["--direction", direction]
+        words += [] if options.delete == usual.delete else ["--delete" if options.delete else "--no-delete"]
         return words + ([] if options.max_delete is None else ["--max-delete", str(options.max_delete)])
 
 

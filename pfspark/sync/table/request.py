@@ -32,6 +32,7 @@ class Request:
         commands: The user's call as a command line, for the remedies in messages.
         is_full: Whether all rows are compared.
         is_policy_exempt: Whether the user has declared that no row filter or column mask applies to this session.
+        is_keyless: Whether the user has declared that the table has no key, so that equal updates of a row may all stay.
         only_appends: Whether an earlier attempt of the pass has found that Delta aborts every MERGE.
         measures_rows: Whether an earlier attempt has found a row that is too large to be sent.
         unedited_copy: Set if the table is only a copy from a folder that this one has superseded.
@@ -46,6 +47,7 @@ class Request:
     commands: Commands
     is_full: bool = False
     is_policy_exempt: bool = False
+    is_keyless: bool = False
     only_appends: bool = False
     measures_rows: bool = False
     unedited_copy: UneditedCopy | None = None

@@ -22,7 +22,7 @@ Before `_carry_out`, only these change anything:
   retires the table, and through `rivals` it withdraws a rejected rebuild.
 - `_create_with_layout` creates an empty copy.
 - `altering` drops the constraints and defaults that the source has dropped or changed, and notes that in the state first.
-- `replacement` lists a held replacement.
+- `reviews` lists a held replacement, first pass or update.
 - `unfit_parts` drops the inherited constraints that the incoming rows violate at this site.
 """
 
@@ -35,6 +35,8 @@ from dataclasses import replace
 from enum import Enum, auto
 
 from pfspark.errors import RefusedError
+from pfspark.rules.row_decisions import Situation
+from pfspark.sync.control.holds import Holds
 from pfspark.sync.control.options import Options
 from pfspark.sync.table.applying import altering, compaction, facts, unfit_parts
 from pfspark.sync.table.applying.advice import advise_column_mapping, advise_feed, advise_identity, storage_warning
@@ -57,9 +59,12 @@ from pfspark.sync.table.applying.writing import (
 from pfspark.sync.table.change_sets import rewriting
 from pfspark.sync.table.comparing.comparison import equals_replicated
 from pfspark.sync.table.comparing.decisions import Decisions, compare_rows
-from pfspark.sync.table.comparing.deletion_limit import Held, Limit, limit_deletions, require_valid_keys
+from pfspark.sync.table.comparing.deletion_limit import Held, limit_deletions, limit_for, require_valid_keys
+from pfspark.sync.table.comparing.doubled_rows import review_updates
+from pfspark.sync.table.comparing.first_pass import review_first_pass
 from pfspark.sync.table.comparing.oversized_rows import OversizedRowError, leave_out_oversized_rows
-from pfspark.sync.table.comparing.replacement import Replacement, plan_replacement, review_replacement, standing_hold
+from pfspark.sync.table.comparing.replacement import Replacement, plan_replacement, review_replacement
+from pfspark.sync.table.comparing.reviews import Review, Write, standing_review, write_to_review
 from pfspark.sync.table.comparing.values import compose_rows
 from pfspark.sync.table.comparing.write_limits import leave_out_changes, leave_out_unfit_rows
 from pfspark.sync.table.delta import policies, schema_changes
@@ -101,6 +106,8 @@ class Next(Enum):
     """The attempt has made a write that was not as intended. Another one looks at its result."""
     AFTER_REJECTION = auto()
     """An administrator has rejected the replacement of the table. Another attempt replaces those of the other sites instead."""
+    ONLY_SENDING = auto()
+    """The incoming changes are held. Another attempt sends the table's edits all the same."""
 
 
 class _WriteRefusedError(Exception):
@@ -137,15 +144,22 @@ def run_pass(request: Request, supervisor: Supervisor, observed: Observation | N
             request = replace(request, measures_rows=True)
         except _WriteRefusedError as error:
             logger.info("Only sending the edits of %s, because it refuses those of other sites", request.name.shown)
-            sending = replace(request, options=replace(request.options, direction="send"))
-            run_pass(sending, replace(supervisor, holds=supervisor.holds.of_sending()))
+            _only_send(request, supervisor)
             raise error.refusal from error.refusal.__cause__
         else:
-            if following is Next.NOTHING:
+            if following is Next.ONLY_SENDING:
+                _only_send(request, supervisor)
+            if following in (Next.NOTHING, Next.ONLY_SENDING):
                 return
             request = replace(request, options=_options_for(following, request.options))
     cause = "it was not written, because its users keep changing the same rows"
     supervisor.log.report(Notice(cause, f"To try again, {request.commands.retry()}"))
+
+
+def _only_send(request: Request, supervisor: Supervisor) -> None:
+    """Make a pass that sends the table's edits, and leaves the incoming changes and their holds as they are."""
+    sending = replace(request, options=replace(request.options, direction="send"))
+    run_pass(sending, replace(supervisor, holds=supervisor.holds.of_sending()))
 
 
 def _options_for(following: Next, options: Options) -> Options:
@@ -237,7 +251,7 @@ def _key_for(ruling: Ruling) -> tuple[str, ...] | None:
 def _follow(plan: Plan, supervisor: Supervisor) -> Next:
     """Carry out a plan, and return what must follow: nothing, or which kind of further attempt.
 
-    If nothing has changed, or the replacement of the table still waits for approval, only the earlier results are reported again.
+    If nothing has changed, or its write still waits for approval, only the earlier results are reported again.
     Otherwise this checks for row filters and column masks, creates a missing table if it needs a layout, drops the
     constraints that its source has dropped, and synchronizes the rows.
     """
@@ -248,9 +262,8 @@ def _follow(plan: Plan, supervisor: Supervisor) -> Next:
         log.report(*standing_notices(plan, observed.state))
         log.facts = facts.facts_after(plan, observed.state, log.facts) if observed.state and log.facts else log.facts
         return Next.NOTHING
-    if notice := standing_hold(observed, supervisor.holds):
-        log.report(notice)
-        return Next.NOTHING
+    if review := standing_review(plan, supervisor.holds):
+        return _stop_write(observed.request, review, supervisor)
     supervisor.renew()
     if observed.written_table and not observed.request.is_policy_exempt:
         policies.require_no_policies(observed.request.store.tables.spark, observed.request.name)
@@ -306,17 +319,12 @@ def _synchronize_rows(plan: Plan, supervisor: Supervisor) -> Next:
     observed, request, log = plan.observed, plan.observed.request, supervisor.log
     require_valid_keys(decisions := compare_rows(plan), request, observed.former_state)
     decisions = leave_out_oversized_rows(decisions) if request.measures_rows else decisions
-    limit = Limit(request.options.limit, observed.rebuild, plan.receives_rebuild, observed.state, request.store.root_path)
-    decisions, held = limit_deletions(decisions, limit, supervisor.holds)
+    decisions, held = limit_deletions(decisions, limit_for(plan, decisions.totals), supervisor.holds)
     decisions, composed = compose_rows(leave_out_changes(decisions, only_appends=plan.only_appends))
     # There is an `outdated_table` if the whole table is to be overwritten with the replicated rows.
-    if replacement := plan_replacement(observed, decisions) if observed.outdated_table else None:
-        review = review_replacement(observed, decisions, replacement, supervisor.holds)
-        if review.is_rejected:
-            return Next.AFTER_REJECTION
-        if review.hold:
-            log.report(review.hold)
-            return Next.NOTHING
+    replacement = plan_replacement(observed, decisions) if observed.outdated_table else None
+    if review := _review(plan, decisions, replacement, supervisor.holds):
+        return _stop_write(request, review, supervisor)
     if not (keeps_rows := bool(replacement and replacement.keeps_rows)):
         replacement = replacement and unfit_parts.fit_replacement(plan, decisions, composed, replacement)
         decisions = leave_out_unfit_rows(decisions, composed, replacement.partitioned_table if replacement else observed.table)
@@ -333,6 +341,7 @@ def _synchronize_rows(plan: Plan, supervisor: Supervisor) -> Next:
         log.counts.update(pulled=totals.sent_rows, deleted=totals.sent_deletions)
     confirmed = state if request.options.dry_run else _carry_out(plan, decisions, composed, replacement, held, state, supervisor)
     log.counts.update(pushed=0 if keeps_rows else totals.written, expunged=totals.removed)
+    log.counts["conflicts"] += 0 if replacement else totals.new_conflicts  # a replacement finds the earlier ones again
     log.report(*returned)
     if replacement:
         report_replacement(observed, replacement, log)
@@ -343,6 +352,31 @@ def _synchronize_rows(plan: Plan, supervisor: Supervisor) -> Next:
     log.counts["known"] = decisions.known_rows + (totals.written if keeps_rows else 0)
     log.report(*standing_notices(plan, confirmed))
     log.facts = log.facts and facts.facts_after(plan, confirmed, log.facts)
+    return Next.NOTHING
+
+
+def _review(plan: Plan, decisions: Decisions, replacement: Replacement | None, holds: Holds) -> Review | None:
+    """Return why the decisions may not be carried out without a verdict, or None if they may."""
+    kind = write_to_review(plan)
+    if replacement and kind is Write.REPLACEMENT:
+        return review_replacement(plan.observed, decisions, replacement, holds)
+    if kind is Write.FIRST_PASS:
+        return review_first_pass(plan.observed, decisions.totals, holds)
+    return review_updates(plan, decisions, holds) if kind is Write.UPDATES else None
+
+
+def _stop_write(request: Request, review: Review, supervisor: Supervisor) -> Next:
+    """Report a write that is held or rejected, and return what follows instead."""
+    if review.hold:
+        supervisor.log.report(review.hold)
+        return Next.ONLY_SENDING if review.write is Write.UPDATES and request.options.sends else Next.NOTHING
+    if review.write is not Write.FIRST_PASS:
+        return Next.AFTER_REJECTION
+    supervisor.holds.of_merging().replace()
+    supervisor.log.is_declined = True
+    supervisor.log.report(
+        Notice("its first pass was rejected, so it is not replicated", request.commands.choices().removesuffix("."))
+    )
     return Next.NOTHING
 
 
@@ -386,4 +420,6 @@ def _carry_out(
     log.has_edits |= compaction.compact(observed.request, observed.records, confirmed, due)
     observed.records.remove_obsolete(confirmed)
     supervisor.holds.replace(held.rows)
+    if plan.situation is not Situation.ROUTINE:  # such a pass merges both sides even if it only sends
+        supervisor.holds.of_merging().replace()
     return confirmed

@@ -7,12 +7,14 @@ from __future__ import annotations
 
 import logging
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import replace
 from datetime import UTC, datetime
 
 from pfspark.errors import LakeError, PfsparkError, RefusedError
+from pfspark.query.syncs.sweeps import Sweeps
+from pfspark.query.syncs.sync_health import SIGN_OF_LIFE
 from pfspark.spark.runtime.quiet_logging import suppress_error_logs
 from pfspark.storage.failures import SPARK_ERRORS, error_text, read_cause, short_cause
 from pfspark.storage.remote.log_end import LogEnd, find_log_end
@@ -39,7 +41,11 @@ from pfspark.sync.tree.summaries import Deferred
 logger = logging.getLogger(__name__)
 
 
-def synchronize(request: Request, reports: Reports) -> Counts:
+Sweep = Callable[[Request, Sweeps | None, Renew], tuple[Sweeps, bool]]
+"""Erases superseded rows if that is due. It returns what to remember, and whether it has submitted any edit."""
+
+
+def synchronize(request: Request, reports: Reports, sweep: Sweep) -> Counts:
     """Synchronize a table once or, with the option `watch`, after each change, while holding the lock of its sync.
 
     Return the row counts of `Lake.sync_table`, such as the rows sent and written, under the path of the folder.
@@ -55,6 +61,10 @@ def synchronize(request: Request, reports: Reports) -> Counts:
                 with_options = replace(request, options=options)
                 observed = observe(with_options, unused_lookups.pop()) if unused_lookups else None
                 run_pass(with_options, Supervisor(log, renew, holds, clock_warnings), observed)
+                log.sweeps = holds.health.sweeps
+                if not (options.dry_run or options.is_repair):
+                    log.sweeps, has_swept = sweep(with_options, log.sweeps, renew)
+                    log.has_edits |= has_swept
         finally:
             if not options.dry_run:
                 Activity().log({store.root_path: log.counts}, "row")
@@ -129,6 +139,7 @@ class _WatchedTable:
         self._request, self.lock_name = request, request.name.sql
         self._latest: Commit | None = None
         self._log_end: LogEnd | None = None
+        self._idle_pass_at = time.monotonic()
 
     def wait(self, seconds: float) -> bool:
         """Sleep, and then return whether the table's latest commit differs from the one that was last seen.
@@ -137,6 +148,9 @@ class _WatchedTable:
         that cannot be read counts as having no commit.
         """
         time.sleep(seconds)
+        if time.monotonic() - self._idle_pass_at > SIGN_OF_LIFE.total_seconds():  # deleted rows must leave a quiet lake too
+            self._idle_pass_at = time.monotonic()
+            return True
         if self._log_end and self._log_end.is_current():
             return False
         earlier, spark, name = self._latest, self._request.store.tables.spark, self._request.name

@@ -58,6 +58,7 @@ def next_state(plan: Plan, decisions: Decisions, held: Held, notices: Sequence[N
         searched_sets=observed.listing.digest if totals.unavailable else "",
         held=[*held.by_direction],
         rows_before_hold=_rows_before_hold(plan, held, tally),
+        has_lost_rows=held.has_lost_rows and tally.waiting[Wait.SEND] > 0,
         unsent_rebuild=_unsent_rebuild(observed.rebuild, held, tally),
         sends_deletions=sends_deletions or any(each.sends_deletions for each in earlier),
         is_feed_advised=any(each.is_feed_advised for each in earlier) or bool(table and plan.columns.key and not table.has_feed),
@@ -156,7 +157,7 @@ def _tally(decisions: Decisions, conflicts: int) -> Tally:
         waiting_rows=decisions.untouched_waiting_rows + totals.waiting_rows,
         table_rows=decisions.implied_rows + totals.written - totals.overwritten - totals.removed,
         unchecked=before.unchecked + totals.sent + decisions.inputs.reader.count,
-        conflicts=conflicts + totals.new_conflicts,
+        conflicts=conflicts + totals.new_conflicts - totals.ended_conflicts,
         waiting={
             Wait.SEND: before.waiting.get(Wait.SEND, 0) - totals.waited_to_send + totals.wait_to_send,
             Wait.WRITE: before.waiting.get(Wait.WRITE, 0) - totals.waited_to_write + totals.wait_to_write,

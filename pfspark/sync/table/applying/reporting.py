@@ -13,6 +13,7 @@ from pfspark.model.constants import MAX_BODY_BYTES
 from pfspark.model.units import counted, short_repr
 from pfspark.rules.row_decisions import NULL_KEY, Edit, RowAction, Situation, Wait
 from pfspark.storage.delta.quoting import table_properties
+from pfspark.sync.control.holds import DELETION_EFFECTS
 from pfspark.sync.store import Store
 from pfspark.sync.table.applying.advice import advise_omission
 from pfspark.sync.table.change_sets import generations
@@ -152,7 +153,11 @@ def row_notices(decisions: Decisions, held: Held, request: Request) -> Iterator[
         yield Notice(f"{counted(rows, 'row')} not written, because {cause}", keep_replicating(commands), rows)
     for direction, (rows, cause, _) in held.by_direction.items():
         others = " with the other changes of the overwrite" if direction is Wait.SEND and held.withholds_rows else ""
-        yield Notice(f"{counted(rows, 'deletion')} held{others}, because {cause}", commands.decide(), rows)
+        yield Notice(
+            f"{counted(rows, 'deletion')} held{others}, because {cause}",
+            f"{DELETION_EFFECTS[direction]}. {commands.decide()}",
+            rows,
+        )
     if held.withholds_rows and Wait.SEND not in held.by_direction and (rows := totals.wait_to_send):
         cause = "not sent, because the table was overwritten, and that is sent only together with its deletions"
         yield Notice(f"{counted(rows, 'change')} {cause}", f"To send all, {commands.sending_all().repeat()}", rows)

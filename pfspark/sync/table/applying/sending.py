@@ -13,6 +13,7 @@ from pfspark.sync.table.change_sets import batches
 from pfspark.sync.table.change_sets.manifests import HeldDeletions, Manifest, Overwrite, format_for
 from pfspark.sync.table.comparing.decisions import Decisions
 from pfspark.sync.table.comparing.deletion_limit import Held
+from pfspark.sync.table.comparing.doubled_rows import may_have_updated
 from pfspark.sync.table.comparing.oversized_rows import checking_sizes
 from pfspark.sync.table.comparing.values import outgoing_versions
 from pfspark.sync.table.delta.undo import restore_statements
@@ -51,7 +52,8 @@ def send(plan: Plan, decisions: Decisions, held: Held, reports: Reports) -> bool
         _overwrite(plan, decisions.totals.sent),
     )
     # Bounds stay in the lake for good. Those of a table without a key are values of its rows, which must be erasable.
-    has_bounds, removed = bool(plan.columns.key) or observed.listing.folder.erase_within is None, decisions.inputs.removed
+    has_bounds, removed = bool(plan.columns.key) or observed.listing.folder.erase_within is False, decisions.inputs.removed
+    has_updates = bool(decisions.totals.sent_rows and decisions.totals.sent_deletions) and may_have_updated(observed)
     manifest = Manifest(
         format=format_for(plan.columns.key, generation, overwrite),
         id=uuid.uuid4().hex,
@@ -72,6 +74,8 @@ def send(plan: Plan, decisions: Decisions, held: Held, reports: Reports) -> bool
         rows=decisions.implied_rows,
         shared=decisions.shared if decisions.totals.sent else None,
         removed=None if removed is None or (removed and not has_bounds) else (*removed,),
+        is_keyless=observed.request.is_keyless and not plan.columns.key,
+        has_updates=None if plan.columns.key else has_updates,
     )
     # A hint for the submission: few versions are sent, and their rows are either already read or come from a small table.
     is_few = manifest.versions <= FEW_ROWS and (decisions.inputs.packed is not None or not is_bulk(table.estimated_rows))

@@ -14,7 +14,7 @@ from dataclasses import dataclass, field, replace
 from datetime import timedelta
 from functools import reduce
 from operator import and_
-from typing import Any, NamedTuple
+from typing import Any, Literal, NamedTuple
 
 from pydantic import ValidationError
 from pyspark.sql import DataFrame
@@ -73,7 +73,7 @@ class Folder:
         id: Its ID, or `@EDIT_ID` if its creation is pending.
         replicas: The stores on its replica list.
         incarnation: The incarnation of the store's replica, which changes when the store recovers from a loss.
-        erase_within: The time in which deleted values must leave the lakes, if the folder of its schema has one.
+        erase_within: The time in which deleted values must leave the lakes, False if they may stay, or None for the default.
     """
 
     org: str
@@ -82,7 +82,7 @@ class Folder:
     path: str
     replicas: frozenset[str]
     incarnation: int
-    erase_within: timedelta | None = None
+    erase_within: timedelta | Literal[False] | None = None
 
 
 @dataclass(frozen=True)
@@ -284,12 +284,13 @@ def open_folders(lookup: Lookup, org: str, view: StoreView, paths: Mapping[str, 
     ]
 
 
-def _erase_within(view: StoreView, folder: str) -> timedelta | None:
-    """Return the limit of a folder's parent. Sites that start at the same time each create one, of which the shortest counts."""
+def _erase_within(view: StoreView, folder: str) -> timedelta | Literal[False] | None:
+    """Return the shortest limit of a folder and its parents. Sites that start at the same time each create a parent."""
     path = view.path(view.folders[folder].parent)
     limited = (each for each, one in view.folders.items() if ERASE_WITHIN in one.properties)
-    values = (view.folders[each].properties[ERASE_WITHIN] for each in limited if view.path(each) == path)
-    return min((timedelta(seconds=int(each)) for each in values if re.fullmatch("[0-9]{1,10}", each)), default=None)
+    values = [view.folders[each].properties[ERASE_WITHIN] for each in limited if each == folder or view.path(each) == path]
+    limits = [timedelta(seconds=int(each)) for each in values if re.fullmatch("[0-9]{1,10}", each)]
+    return min(limits) if limits else False if "none" in values else None
 
 
 def list_change_sets(lookup: Lookup, position: Position) -> Listing:

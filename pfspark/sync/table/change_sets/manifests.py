@@ -88,6 +88,8 @@ class Manifest(BaseModel, frozen=True):
         shared: What its versions have in common, if it is a large first copy. Each batch then has a `batches.Digest`.
         removed: If the table has no key, bounds that include every row that it deletes. Its other versions have new keys. None
             means that neither is known.
+        is_keyless: Whether a user has declared that the table has no key, as opposed to giving it none.
+        has_updates: If the table has no key, whether some of its deletions and insertions may be updates. None means unknown.
         rewritten_by: The store that has posted it in place of other change sets, unless an earlier release has.
         superseded_by: If versions were left out of it, the number up to which each writer's versions supersede these.
     """
@@ -112,6 +114,8 @@ class Manifest(BaseModel, frozen=True):
     rows: int | None = None
     shared: SharedVersion | None = None
     removed: tuple[Bounds, ...] | None = None
+    is_keyless: bool = False
+    has_updates: bool | None = None
     rewritten_by: str | None = None
     superseded_by: dict[str, int] | None = None
 
@@ -136,6 +140,11 @@ class Manifest(BaseModel, frozen=True):
     def has_had_versions(self) -> bool:
         """Whether its writer has sent versions in it, even if all were superseded and left out since."""
         return self.versions > 0 or self.superseded_by is not None
+
+    @property
+    def may_have_updates(self) -> bool:
+        """Whether it `has_updates` or, if that is unknown, has had enough versions for one."""
+        return self.versions > 1 or self.superseded_by is not None if self.has_updates is None else self.has_updates
 
     @cached_property
     def table_schema(self) -> StructType:

@@ -65,7 +65,7 @@ class Survey:
         spans: The ranges that have the values of such versions, or are redundant.
         dominated: The versions, each with its `batch`.
         batches: The number of versions in each batch by the hash of its body, by the ID of the change set.
-        affected: The hashes of the bodies that have any dominated version, which may be a deletion mark.
+        affected: The hashes of the bodies that have the values of a dominated version. A dominated deletion mark has none.
         numbers: The number up to which the change sets have the versions of each writer without a gap.
     """
 
@@ -94,7 +94,7 @@ def survey(listing: Listing, manifests: Sequence[Manifest]) -> Survey:
     ]
     linked = (each.manifest for each in listing.sets if each.is_linked and each.manifest in manifests)
     numbers = dict(sorted((each.writer, each.number) for each in linked))  # the highest number of each writer comes last
-    return Survey(listing, spans, dominated, by_set, frozenset(row["batch"] for row in affected), numbers)
+    return Survey(listing, spans, dominated, by_set, frozenset(with_values), numbers)
 
 
 def _dominated(listing: Listing, manifests: Sequence[Manifest], by_set: Mapping[str, Mapping[str, int]]) -> Relation:

@@ -48,6 +48,8 @@ def rewritten_manifest(
         "shared": None,
         "removed": None,
         "is_mixed": any(each.is_mixed or len(each.table_schema) < len(schema) for each in complete),
+        "is_keyless": any(each.is_keyless for each in manifests),
+        "has_updates": any(each.may_have_updates for each in manifests),
         "rewritten_by": listing.folder.store,
         "superseded_by": dict(numbers) if is_shortened else None,  # the highest number of each writer comes last
     }

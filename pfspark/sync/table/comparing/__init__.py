@@ -6,5 +6,6 @@
 4. `oversized_rows`, `deletion_limit` and `write_limits` leave out what cannot be sent, is held, or cannot be written.
 5. `values` supplies the rows to send and to write.
 
-`comparison` and `replacement` compare a table as a whole with the replicated rows. Only `replacement` writes: it lists a hold.
+`comparison` and `replacement` compare a table as a whole with the replicated rows. `replacement`, `first_pass` and
+`doubled_rows` find what needs an approval, and `reviews` holds it. Nothing else here writes.
 """

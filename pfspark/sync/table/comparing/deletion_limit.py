@@ -16,8 +16,8 @@ from pyspark.sql import functions as F
 from pfspark.errors import RefusedError
 from pfspark.model.units import counted
 from pfspark.query.syncs import sync_health
-from pfspark.rules.row_decisions import Allowed, Wait
-from pfspark.rules.row_totals import CONDITIONS
+from pfspark.rules.row_decisions import Allowed, Situation, Wait
+from pfspark.rules.row_totals import CONDITIONS, Totals
 from pfspark.spark.data.conversion import struct
 from pfspark.spark.data.relation import Relation
 from pfspark.spark.graph.dag import rule
@@ -28,6 +28,7 @@ from pfspark.sync.table.comparing.decisions import Decisions, decide
 from pfspark.sync.table.comparing.overwritten_rows import warn_about_earlier_edits, written_by
 from pfspark.sync.table.life import Loss, verdicts
 from pfspark.sync.table.life.observation import Rebuild
+from pfspark.sync.table.planning.plan import Plan
 from pfspark.sync.table.request import Request
 from pfspark.sync.table.rows.row_identity import RowIdentity
 from pfspark.sync.table.state.pass_state import State, UnsentRebuild
@@ -45,6 +46,7 @@ class Limit(NamedTuple):
         rebuild: The unsent rebuild or overwrite of the table, if any. `receives_rebuild` is whether it applies another site's.
         state: The state of the last pass, which shows the earlier holds.
         path: The path of the folder, under which held deletions are listed.
+        has_lost_rows: Whether the table's own deletions may be damage, so that none is sent without an approval.
     """
 
     rows: int
@@ -52,6 +54,32 @@ class Limit(NamedTuple):
     receives_rebuild: bool
     state: State | None
     path: str
+    has_lost_rows: bool
+
+    def cause(self, direction: Wait, deletions: int, loss: Loss) -> str | None:
+        """Return a clause that says why some `deletions` with a `loss` need an approval, or None if they need none."""
+        if direction is Wait.SEND and self.has_lost_rows and deletions:
+            return "rows have left the table although no statement has deleted them, as after the repair of a lost file"
+        if not loss.exceeds(self.rows):
+            return None
+        where = "at the other sites" if direction is Wait.SEND else "here"
+        # `max` keeps the rows before the loss from being fewer than the lost ones.
+        return f"the limit is {self.rows:,}, and they would delete {loss.rows:,} of {counted(max(loss), 'row')} {where}"
+
+
+def limit_for(plan: Plan, totals: Totals) -> Limit:
+    """Return the limit for a pass whose decisions have these totals.
+
+    Rows are lost after a repair, and if they have gone although every commit has only added rows. An OPTIMIZE that ignores
+    missing files does that.
+    """
+    observed, request = plan.observed, plan.observed.request
+    is_routine = plan.situation is Situation.ROUTINE and observed.shows_all_edits
+    have_vanished = is_routine and totals.new_deletions > 0 and all(each.only_adds_rows for each in observed.user_commits)
+    has_lost_rows = observed.is_repaired or have_vanished
+    return Limit(
+        request.options.limit, observed.rebuild, plan.receives_rebuild, observed.state, request.store.root_path, has_lost_rows
+    )
 
 
 class Hold(NamedTuple):
@@ -71,12 +99,14 @@ class Held:
         rows: These deletions, one row each, as `pfspark syncs held` lists them.
         sends_approved: Whether an administrator has approved the deletions that the pass sends.
         withholds_rows: Whether an overwrite waits as a whole, although the options would let the pass send its rows.
+        has_lost_rows: Whether deletions that may be damage remain unsent.
     """
 
     by_direction: Mapping[Wait, Hold] = field(default_factory=dict)
     rows: Relation = Relation.empty(struct(HELD))
     sends_approved: bool = False
     withholds_rows: bool = False
+    has_lost_rows: bool = False
 
 
 def require_valid_keys(decisions: Decisions, request: Request, former: State | None) -> None:
@@ -105,9 +135,10 @@ def limit_deletions(decisions: Decisions, limit: Limit, holds: Holds) -> tuple[D
     held = Held(sends_approved=bool(rebuild and rebuild.is_approved))
     if rebuild and not rebuild.is_sendable and decisions.mode.sends is not Allowed.NOTHING:
         decisions, held = _sending_nothing(decisions), replace(held, withholds_rows=True)
+    sends_deletions = decisions.mode.sends is Allowed.ROWS_AND_DELETIONS
     for direction in [Wait.WRITE] if rebuild and rebuild.is_counted else Wait:
         decisions, held = _limit_direction(decisions, limit, held, direction, holds)
-    return decisions, held
+    return decisions, replace(held, has_lost_rows=limit.has_lost_rows and (Wait.SEND in held.by_direction or not sends_deletions))
 
 
 def _limit_direction(decisions: Decisions, limit: Limit, held: Held, direction: Wait, holds: Holds) -> tuple[Decisions, Held]:
@@ -128,7 +159,7 @@ def _limit_direction(decisions: Decisions, limit: Limit, held: Held, direction: 
         return _sending_nothing(decisions), _overwrite_held(Hold(earlier.count, _INSEPARABLE, loss.before), entries)
     # Enough rows have come back to make the loss smaller than what was held, and no verdict (`holds.request`) is pending.
     is_filled_again = earlier is not None and loss.rows < earlier.count and not holds.request
-    if not (loss.exceeds(limit.rows) or (count and earlier and not is_filled_again)):
+    if not (limit.cause(direction, count, loss) or (count and earlier and not is_filled_again)):
         return decisions, held
     decisions = decisions.materialized()
     deletions = _deletions(
@@ -142,9 +173,8 @@ def _limit_direction(decisions: Decisions, limit: Limit, held: Held, direction: 
     reviewed = evaluator.run(holds.review(deletions))
     [totals] = evaluator.collect(_totals(reviewed.node)).to_pylist()
     loss = _loss(decisions, limit, direction, totals["limited"], earlier)
-    if not (loss.exceeds(limit.rows) or totals["were_held"]):
+    if not (cause := limit.cause(direction, totals["limited"], loss) or (STILL_HELD if totals["were_held"] else None)):
         return decisions, held
-    cause = _describe(loss, limit.rows, direction) if loss.exceeds(limit.rows) else STILL_HELD
     if overwrite:
         return _decide_overwrite(decisions, overwrite, reviewed, Hold(reviewed.estimated_rows, cause, loss.before), holds)
     undecided, approved, rejected = (
@@ -229,13 +259,6 @@ def _loss(decisions: Decisions, limit: Limit, direction: Wait, deletions: int, e
     if earlier and direction is Wait.WRITE and is_rebuild:
         inserted = min(inserted, max(deletions - earlier.count, 0))
     return Loss(deletions - inserted if is_rebuild or not decisions.subject.key else deletions, before)
-
-
-def _describe(loss: Loss, limit: int, direction: Wait) -> str:
-    """Return why deletions are held, as a clause for the message to the user."""
-    where = "at the other sites" if direction is Wait.SEND else "here"
-    # `loss` is the pair (lost rows, rows before). `max` keeps the total from being less than the lost rows.
-    return f"the limit is {limit:,}, and they would delete {loss.rows:,} of {counted(max(loss), 'row')} {where}"
 
 
 def _approvals(manifests: Iterable[Manifest]) -> Relation:

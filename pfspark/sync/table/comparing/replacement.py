@@ -7,7 +7,6 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
-from typing import NamedTuple
 
 from pyspark.sql import DataFrame
 from pyspark.sql import functions as F
@@ -21,12 +20,11 @@ from pfspark.spark.data.conversion import struct
 from pfspark.spark.data.relation import Relation
 from pfspark.spark.graph.dag import rule
 from pfspark.sync.control.holds import HELD, Holds
-from pfspark.sync.control.requests import Command
-from pfspark.sync.records import digest
 from pfspark.sync.table.change_sets import generations
 from pfspark.sync.table.change_sets.generations import Generation
 from pfspark.sync.table.comparing.comparison import Comparison, compare, written_rows
 from pfspark.sync.table.comparing.decisions import Decisions
+from pfspark.sync.table.comparing.reviews import Review, Write, review
 from pfspark.sync.table.delta import layouts, overwriting, schema_changes
 from pfspark.sync.table.delta.fallbacks import try_read
 from pfspark.sync.table.delta.keyless import NewKeys, read_multiset
@@ -36,8 +34,6 @@ from pfspark.sync.table.life import Action, Change, verdicts
 from pfspark.sync.table.life.identity import find_change, overwriting_commits
 from pfspark.sync.table.life.observation import Observation
 from pfspark.sync.table.life.reseeding import follows_drop, has_lost_reseed, is_unedited_copy
-from pfspark.sync.table.notices import Notice
-from pfspark.sync.table.remedies import Commands
 from pfspark.sync.table.rows.row_identity import RowIdentity, is_usable_key
 from pfspark.sync.table.rows.sizing import lazy
 from pfspark.sync.table.state.pass_state import State
@@ -68,13 +64,6 @@ class Replacement:
         return replace(
             self.table, detail=self.table.detail.model_copy(update={"partition_columns": [*self.wanted.partition_columns]})
         )
-
-
-class Review(NamedTuple):
-    """Why a replacement does not go ahead: it `is_rejected`, or it waits for a verdict, as the notice `hold` says."""
-
-    is_rejected: bool = False
-    hold: Notice | None = None
 
 
 def plan_replacement(observed: Observation, decisions: Decisions) -> Replacement:
@@ -148,44 +137,9 @@ def _is_redefined(observed: Observation, table: UserTable) -> bool:
     return is_other or any(each.replaces_table for each in overwriting_commits(table, state, commits))
 
 
-def standing_hold(observed: Observation, holds: Holds) -> Notice | None:
-    """Return the notice of a replacement that still waits for approval, or None if there is none or it needs a new review.
-
-    A review reads the whole table, so it is not repeated until either side changes or a verdict arrives.
-    """
-    # A replacement is held as an incoming change. `holds.request` is a verdict that is still pending.
-    held = holds.current.get(Wait.WRITE)
-    is_standing = observed.action is Action.REPLACE and held and held.basis == _basis(observed) and not holds.request
-    return _held_notice(held.subject, held.count, observed.request.commands) if held and is_standing else None
-
-
-def review_replacement(observed: Observation, decisions: Decisions, replacement: Replacement, holds: Holds) -> Review:
-    """Decide whether the table may be replaced, given that this could discard changes that only this site has.
-
-    It is replaced if there are none, or if all are approved. If all are rejected and the call may send, this table replaces those
-    of the other sites instead. Otherwise the changes are stored as held.
-    """
-    entries, subject = _held_entries(observed, decisions, replacement)
-    verdict = verdicts.on_all(decisions.evaluator, entries, holds)
-    if entries.is_empty or verdict is Command.APPROVE:
-        return Review()
-    if verdict is Command.REJECT and observed.request.options.sends:
-        return Review(is_rejected=True)
-    holds.replace(entries, basis=_basis(observed), subject=subject)
-    return Review(hold=_held_notice(subject, entries.estimated_rows, observed.request.commands))
-
-
-def _held_notice(subject: str, entries: int, commands: Commands) -> Notice:
-    """Return the message that a replacement waits for approval. `subject` describes it, and `entries` counts what is held."""
-    effects = "Approving replaces this table, and rejecting replaces those of the other sites with it"
-    cause = f"it is unchanged, and waits for a decision about {subject or 'its replacement'}"
-    return Notice(cause, f"{effects}. {commands.decide()}", entries)
-
-
-def _basis(observed: Observation) -> str:
-    """Return a digest of the table's version and the folder's contents. A review stays valid while it is unchanged."""
-    table = observed.outdated_table
-    return digest(table and (table.detail.id, table.commit.version), observed.listing.digest)
+def review_replacement(observed: Observation, decisions: Decisions, replacement: Replacement, holds: Holds) -> Review | None:
+    """Return None if the table may be replaced, because that discards no change that only this site has, or all are approved."""
+    return review(observed, Write.REPLACEMENT, *_held_entries(observed, decisions, replacement), holds)
 
 
 def _held_entries(observed: Observation, decisions: Decisions, replacement: Replacement) -> tuple[Relation, str]:

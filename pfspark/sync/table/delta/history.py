@@ -110,6 +110,11 @@ class LoggedCommit(NamedTuple):
         return only_inserts or not self.changes_rows or self.commit.version == 0
 
     @property
+    def is_repair(self) -> bool:
+        """Whether it has removed missing files from the log, as `FSCK REPAIR TABLE` and the `repair` of delta-rs do."""
+        return self.operation.startswith("FSCK")
+
+    @property
     def replaces_table(self) -> bool:
         """Whether it has replaced the table's definition as well as its rows, as `CREATE OR REPLACE` does."""
         return "REPLACE TABLE" in self.operation or self.operation == "CLONE"

@@ -9,6 +9,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Mapping
 
+from pfspark.sync.control.holds import REBUILD_EFFECTS
 from pfspark.sync.control.requests import Command
 from pfspark.sync.table.change_sets import generations
 from pfspark.sync.table.life import Action, Change, drops, refusals, rivals, verdicts
@@ -22,21 +23,20 @@ logger = logging.getLogger(__name__)
 
 def _hold_drop(ruling: Ruling, supervisor: Supervisor) -> None:
     """Keep the drop of this table from the other sites until an administrator decides, and tell the user so."""
-    _hold(ruling, supervisor, "the drop of the table")
     effects = "Approving ends its replication at all sites, and rejecting fills it again"
+    _hold(ruling, supervisor, "the drop of the table", effects)
     decide = ruling.observed.request.commands.decide()
     supervisor.log.report(Notice("it was dropped. That is held, so the other sites keep their copies", f"{effects}. {decide}"))
 
 
 def _hold_rebuild(ruling: Ruling, supervisor: Supervisor) -> None:
     """Keep a rebuild that has lost too many rows from the other sites until an administrator decides, and tell the user so."""
-    _hold(ruling, supervisor, ruling.loss)
-    effects = "Approving sends it, and rejecting replaces this table's rows with the replicated ones"
+    _hold(ruling, supervisor, ruling.loss, REBUILD_EFFECTS)
     decide = ruling.observed.request.commands.decide()
-    supervisor.log.report(Notice(f"nothing was sent of {ruling.loss}. That is held", f"{effects}. {decide}"))
+    supervisor.log.report(Notice(f"nothing was sent of {ruling.loss}. That is held", f"{REBUILD_EFFECTS}. {decide}"))
 
 
-def _hold(ruling: Ruling, supervisor: Supervisor, subject: str) -> None:
+def _hold(ruling: Ruling, supervisor: Supervisor, subject: str, effects: str) -> None:
     """List the drop or the rebuild of the table as the sync's one held change. `subject` describes it to the administrator.
 
     Nothing is stored in a dry run, or if the same hold is listed already and no verdict is pending.
@@ -46,7 +46,7 @@ def _hold(ruling: Ruling, supervisor: Supervisor, subject: str) -> None:
     recorded = [(each.basis, each.subject) for each in holds.current.values()]
     if not observed.request.options.dry_run and (holds.request or recorded != [(ruling.basis, subject)]):
         supervisor.renew()
-        holds.replace(verdicts.entry_of_table(observed), basis=ruling.basis, subject=subject)
+        holds.replace(verdicts.entry_of_table(observed), basis=ruling.basis, subject=subject, effects=effects)
 
 
 def _announce_drop(ruling: Ruling, supervisor: Supervisor) -> None:
@@ -89,7 +89,7 @@ def _retire(ruling: Ruling, supervisor: Supervisor) -> None:
         # Without arguments, this clears the list of held changes.
         supervisor.holds.replace()
         known = log.facts or request.first_facts(observed.listing.folder)
-        log.facts = known.model_copy(update={"is_dropped": True, "round": None, "behind_since": None})
+        log.facts = known.model_copy(update={"is_dropped": True, "round": None, "behind_since": None, "conflicts": 0})
 
 
 def _wait(ruling: Ruling, supervisor: Supervisor) -> None:

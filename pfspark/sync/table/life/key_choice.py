@@ -71,16 +71,18 @@ def _recorded_key(observed: Observation) -> tuple[str, ...] | None:
     return observed.state.key if observed.state else next((each.manifest.key for each in reversed(observed.listing.sets)), None)
 
 
-def _warn_about_missing_key(observed: Observation) -> None:
-    """Warn that the table is replicated without a key, and show how to give it one, using its first suitable column."""
-    request, table = observed.request, observed.table
+def how_to_add_key(observed: Observation) -> str:
+    """Return a sentence without its period that shows how to give the table a key, using its first suitable column."""
+    table = observed.table
     assert table is not None
-    first = next((each for each in table.schema.names if is_usable_key(table.schema, [each])), None)
-    remedy = f"To learn how, {run('docs', 'replicate')}"
-    if first:
-        reseed = request.commands.with_key((first,)).reseed()
-        remedy = f"For example, to make it the column {first}, and replace the tables of the other sites with this one, {reseed}"
+    if (first := next((each for each in table.schema.names if is_usable_key(table.schema, [each])), None)) is None:
+        return f"To learn how, {run('docs', 'replicate')}"
+    reseed = observed.request.commands.with_key((first,)).reseed()
+    return f"For example, to make it the column {first}, and replace the tables of the other sites with this one, {reseed}"
+
+
+def _warn_about_missing_key(observed: Observation) -> None:
     logger.warning(
         "Table %s has no key, so an update replicates as a deletion and an insertion. That suits logs and derived tables. If "
-        "several sites update its rows, give it a key. %s.", request.name.shown, remedy,
+        "several sites update its rows, give it a key. %s.", observed.request.name.shown, how_to_add_key(observed),
     )  # fmt: skip

@@ -141,6 +141,11 @@ class Observation:
         return [each for each in self.new_commits if each.changes_rows and not (own and each.marker == own)]
 
     @property
+    def is_repaired(self) -> bool:
+        """Whether rows may have left the table with lost files, and that has been neither sent nor undone."""
+        return any(each.is_repair for each in self.user_commits) or bool(self.state and self.state.has_lost_rows)
+
+    @property
     def has_all_commits(self) -> bool:
         """Whether the table's log still reaches back to the commit that the records describe."""
         commit = self.state and self.state.commit

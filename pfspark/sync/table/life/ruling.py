@@ -250,4 +250,5 @@ def _with_loss(facts: Facts, observed: Observation) -> tuple[Facts, str]:
     description = f"a rebuild that has lost {loss.rows:,} of {counted(loss.before, 'row')}"
     if rows > valid:
         description += f", because the key ({', '.join(key or ())}) of {counted(rows - valid, 'row')} is null or not unique"
-    return replace(facts, loses_too_much=loss.exceeds(observed.request.options.limit), has_invalid_keys=rows > valid), description
+    loses_too_much = loss.exceeds(observed.request.options.limit) or (observed.is_repaired and loss.rows > 0)
+    return replace(facts, loses_too_much=loses_too_much, has_invalid_keys=rows > valid), description

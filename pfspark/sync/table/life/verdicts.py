@@ -17,6 +17,7 @@ from pfspark.spark.execution.evaluator import Evaluator
 from pfspark.spark.graph.dag import rule
 from pfspark.sync.control.holds import HELD, Holds
 from pfspark.sync.control.requests import Command
+from pfspark.sync.table.delta.user_table import UserTable
 from pfspark.sync.table.life.observation import Observation
 from pfspark.sync.table.state.pass_state import UnsentRebuild
 
@@ -50,11 +51,16 @@ def entry_of_table(observed: Observation) -> Relation:
     assert state is not None
     if table is None:
         return single_entry(observed, Wait.SEND, f"table {state.step}", "the whole table")
+    return single_entry(observed, Wait.SEND, f"rebuild {state.step} {id_of_rows(table)}", "the rebuilt table")
+
+
+def id_of_rows(table: UserTable) -> str:
+    """Return a text that changes whenever the table's rows may have."""
     changes = (each.commit.version for each in table.history.commits if each.changes_rows)
-    return single_entry(observed, Wait.SEND, f"rebuild {state.step} {table.detail.id} {next(changes, 0)}", "the rebuilt table")
+    return f"{table.detail.id} {next(changes, 0)}"
 
 
-def single_entry(observed: Observation, direction: Wait, id: str, name: str) -> Relation:
+def single_entry(observed: Observation, direction: str, id: str, name: str) -> Relation:
     """Return one `HELD` entry. `name` is what `pfspark syncs held` lists."""
     entry = {"deletion": id, "direction": str(direction), "path": observed.request.store.root_path, "name": name}
     return Relation.of([entry], HELD)

@@ -107,6 +107,7 @@ class TablePosition:
         has_unsent_layout: Whether it may have a layout that it has yet to announce, or None if no pass has compared them.
         pending_layout: The layout that ALTER statements must still give it after a replacement.
         has_hidden_edits: Whether it may have edits that no later commit shows, so that the next pass must compare all rows.
+        has_lost_rows: Whether some unsent deletions may be damage, because no user's statement has made them.
         unsent_rebuild: A rebuild or an overwrite that waits. Later passes may no longer find its commit among the new ones.
     """
 
@@ -125,6 +126,7 @@ class TablePosition:
     has_unsent_layout: bool | None = None
     pending_layout: Layout | None = None
     has_hidden_edits: bool = False
+    has_lost_rows: bool = False
     unsent_rebuild: UnsentRebuild | None = None
 
     @property

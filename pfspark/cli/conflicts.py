@@ -1,0 +1,59 @@
+"""Print the conflicts of a table, and the result of settling them."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from pfspark.cli.commands.sql import print_rows
+from pfspark.cli.output import screen
+from pfspark.cli.output.file_formats import Format
+from pfspark.model.command_lines import optional, run
+from pfspark.model.units import counted
+
+if TYPE_CHECKING:
+    from pyspark.sql import DataFrame
+
+    from pfspark.lake import Lake
+
+
+def show_conflicts(lake: Lake, table: str, org: str | None, form: Format | None, *, is_one_of_several: bool) -> None:
+    """Print a table's conflicts in a format, or for people, with the commands that settle them."""
+    from pyspark.sql import functions as F
+
+    found = lake.table_conflicts(table, org=org, winners=True)
+    if form is not None:
+        print_rows(lake, found.select(F.lit(table).alias("_table"), "*") if is_one_of_several else found, form)
+    elif found.isEmpty():
+        screen.note((f"Table {table} has no conflicts.", "dim"))
+    else:
+        print_rows(lake, _in_pairs(found), None)
+        winner, loser = (
+            run("tables", "conflicts", table, "--keep", each, *optional(org=org, lake=lake._context.tables.where))
+            for each in ("winner", "loser")
+        )
+        screen.print_problem(f"Table {table} has these conflicts. To keep the winners, {winner}. To keep the losers, {loser}.")
+
+
+def _in_pairs(conflicts: DataFrame) -> DataFrame:
+    """Return a row for each winner, followed by one for its loser that names the differing columns."""
+    from pyspark.sql import functions as F
+
+    from pfspark.storage.delta.quoting import column
+
+    names = conflicts.columns[:-2]
+    sides = {
+        "winner": [*(F.col("_winner")[name] for name in names), F.lit("")],
+        "loser": [*(F.expr(column(name)) for name in names), F.array_join("_differs", ", ")],
+    }
+    rows = (
+        F.struct(*(value.alias(f"c{index}") for index, value in enumerate([F.lit(side), *values])))
+        for side, values in sides.items()
+    )
+    return conflicts.select(F.inline(F.array(*rows))).toDF("_version", *names, "_differs")
+
+
+def report_settlement(table: str, keep: str, rows: int) -> None:
+    """Say how many conflicts of a table were settled, and when that takes effect."""
+    effect = "writes them" if keep == "loser" else "ends their conflicts there"
+    outcome = f"Kept the {keep} of {counted(rows, 'row')} of table {table}. The next call at each site {effect}."
+    screen.note(outcome if rows else f"Table {table} has no such conflicts.")

@@ -1,0 +1,125 @@
+"""Find and store the limits of a site's earlier calls.
+
+The schema's health has them. So does its folder, because the other sites give that back to a site that has lost its lake, and it
+outlasts `syncs forget`. A release before 0.4.0 has stored no limits, so they are derived once from what its calls have left.
+"""
+
+from __future__ import annotations
+
+import glob
+import logging
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from datetime import datetime
+from functools import reduce
+from itertools import product
+from operator import or_
+
+from pydantic import ValidationError
+
+from pfspark.errors import PfsparkError, RefusedError
+from pfspark.query.syncs.call_limits import ALL_TABLES, CallLimits, Grant, matches_any
+from pfspark.query.syncs.sync_health import Call, Health, TableFacts
+from pfspark.spark.execution.evaluator import Evaluator
+from pfspark.storage.rounds.cursors import to_micros
+from pfspark.sync.records import digest
+from pfspark.sync.replicate.member import Shared
+from pfspark.sync.replicate.permissions import Permissions, after_call
+from pfspark.sync.replicate.request import SchemaRequest
+from pfspark.sync.store import SchemaFolders, Site
+from pfspark.sync.table.delta.user_table import NotDeltaError, open_table
+from pfspark.sync.table.state.pass_state import State
+from pfspark.sync.table.state.records import read_all_records
+from pfspark.sync.table.table_sync import reporting_failures
+
+logger = logging.getLogger(__name__)
+
+
+def find_permissions(
+    request: SchemaRequest, shared: Shared, predecessors: Sequence[Health], folders: SchemaFolders, listed: Sequence[str]
+) -> Permissions:
+    """Return what a call may do. `predecessors` are the schema's former locations, and `listed` has the names in it."""
+    schemas = [shared.parent, *predecessors]
+    of_tables = (each for each in shared.known.values() if each.parent in {one.id for one in schemas})
+    # A table that is moving to another folder has a health for each. One with a pass comes last, and so counts.
+    ordered = sorted(of_tables, key=lambda each: bool(each.table and each.table.passed_at))
+    tables = {request.schema.name_in(each.target).lower(): each for each in ordered}
+    replicated = {name for name, each in tables.items() if each.table and each.table.passed_at}
+    in_folders = [*map(_parsed, folders.limits)]
+    recorded = [each.limits or _derived(request, each.call, tables, listed) for each in schemas if each.limits or each.call]
+    # The calls of a rejoined site that have waited for the folder could not obey its limits, so they must not widen them.
+    found = [*recorded, *in_folders] if tables else [*in_folders, *recorded]
+    if not found:  # a table that one folder of the schema leaves out must not start through another
+        same_schema = (each for each in shared.known.values() if each.target == shared.parent.target)
+        found = [CallLimits(exclude=each.limits.exclude) for each in same_schema if each.limits]
+    limits = after_call(_merged(found), request.permissions.choices, replicated)
+    failed = {name for name, each in tables.items() if any(one.error for one in each.passes.values())}
+    return Permissions(request.permissions.choices, request.options, limits, keyed=replicated | failed)
+
+
+def store_in_folder(site: Site, limits: CallLimits, folders: SchemaFolders) -> bool:
+    """Give the schema's folder a site's limits, unless it has them or none is needed. Return whether it has got them."""
+    text = limits.model_dump_json(exclude={"keys"}, exclude_defaults=True)
+    if {*folders.limits} == {text} or (limits.are_default and not folders.limits):
+        return False
+    # An edit of a lake that was rolled back would reuse a change number.
+    return not site.runner.is_rolled_back(site.org) and site.set_limits(text)
+
+
+def _parsed(text: str) -> CallLimits:
+    try:
+        return CallLimits.model_validate_json(text)
+    except ValidationError as error:
+        raise RefusedError("The limits of this site's earlier calls cannot be read. Upgrade pfspark at this site.") from error
+
+
+def _merged(found: Sequence[CallLimits]) -> CallLimits:
+    """Return the first of some limits, with the exclusions of all. A lake that was restored may lack the later ones."""
+    exclude, started = (sorted({name for each in found for name in getattr(each, field)}) for field in ("exclude", "started"))
+    keys = {name: key for each in reversed(found) for name, key in each.keys.items()}
+    return CallLimits(grants=found[0].grants if found else {}, exclude=exclude, started=started, keys=keys)
+
+
+def _derived(request: SchemaRequest, call: Call | None, tables: Mapping[str, Health], listed: Sequence[str]) -> CallLimits:
+    """Return the limits of a release that has recorded only its last `call`, and the health and state of its `tables`."""
+    assert call is not None
+    exclude, grant = [each.lower() for each in call.exclude or ()], _derived_grant(request, tables.values())
+    known = {*tables, *map(str.lower, call.ignored), *call.problems}
+    unknown = (name for name in listed if name.lower() not in known and not matches_any(name.lower(), exclude))
+    left_out = [name.lower() for name in unknown if request.schema.can_have(name) and _existed_at(request, name, call.at)]
+    # Only `--table` explains why a call that sends has left out a table which it has not excluded.
+    is_limited = left_out and call.exclude is not None and (grant is None or grant.direction != "push")
+    patterns = [*map(glob.escape, tables)] if is_limited else [ALL_TABLES]
+    grants = dict.fromkeys(patterns, grant) if grant else {}
+    return CallLimits(grants=grants, exclude=exclude if is_limited and grant else [*exclude, *map(glob.escape, left_out)])
+
+
+def _existed_at(request: SchemaRequest, name: str, at: datetime) -> bool:
+    """Return whether a name is that of a Delta table with a commit from before a time. One that cannot be read counts."""
+    try:
+        with reporting_failures(f"Table {request.schema.show(name)} cannot be read"):
+            table = open_table(request.site.tables.spark, request.schema.table(name))
+            return table is not None and table.with_history_from(0).history.commits[-1].commit.micros < to_micros(at)
+    except PfsparkError as error:
+        logger.info("Cannot tell whether earlier calls have left out %s: %s", name, error)
+        return not isinstance(error, NotDeltaError)
+
+
+def _derived_grant(request: SchemaRequest, tables: Collection[Health]) -> Grant | None:
+    """Return the most that the passes over some tables were allowed to do, or None if none has stored a state."""
+    site, facts = request.site, {each.table.pair: each.table for each in tables if each.table}
+    evaluator = Evaluator(site.tables.session, site.runner.materializer)
+    records = read_all_records(site.tables, evaluator, [*facts]) if facts else {}
+    states = ((facts[pair], state) for pair, each in records.items() for state in each.states[:1] if not state.is_retired)
+    grants = [grant for of_table, state in states for grant in _grants_shown_by(of_table, state, request.options.max_delete)]
+    return reduce(or_, grants) if grants else None
+
+
+def _grants_shown_by(facts: TableFacts, state: State, max_delete: int | None) -> Iterator[Grant]:
+    """Yield what the passes over a table were allowed to do. The state has only a digest of the last one's options."""
+    flags = True, False
+    for sends, writes, delete, limit, only_inserts in product(flags, flags, flags, {None, max_delete}, flags):
+        if state.options == digest(sends, writes, delete, limit, False, only_inserts) and not state.sends_deletions:
+            has_received = writes or facts.round is not None
+            yield Grant(direction="push" if not sends else "both" if has_received else "pull", delete=delete)
+            return
+    yield Grant(direction="pull" if facts.round is None else "both")

@@ -1,0 +1,30 @@
+"""Give the folder of `sync_table` the sweeps that `replicate` gives those of a schema."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from datetime import UTC, datetime
+
+from pfspark.query.syncs.sweeps import Sweeps
+from pfspark.sync.control.exclusion import Renew
+from pfspark.sync.replicate.sweep import Sweeper, SweptFolder
+from pfspark.sync.table.change_sets.listing import open_folder
+from pfspark.sync.table.request import Request
+
+
+def sweep_after_pass(request: Request, last: Sweeps | None, renew: Renew) -> tuple[Sweeps, bool]:
+    """Sweep a table's folder if that is due. Return what to remember, and whether any edit was submitted."""
+    if last and last.is_waiting(datetime.now(UTC)):  # this saves an idle pass from reading the folder again
+        return last, False
+    folder = _OnlyFolder(request)
+    return Sweeper(request.store, folder.read, renew, locked=request.name.sql).run(folder.read(), last)
+
+
+@dataclass(frozen=True)
+class _OnlyFolder:
+    request: Request
+
+    def read(self) -> dict[str, SweptFolder]:
+        request, store = self.request, self.request.store
+        folder = open_folder(store.current(), store.org, store.name, store.root, store.root_path)
+        return {store.root_path: SweptFolder(store, folder, request.name.shown, request.commands)}

@@ -1,0 +1,62 @@
+"""Find the rows of a table without a key that two sites have updated before they heard of each other.
+
+Each update is a deletion and an insertion, so the table would keep both new rows. No link between the two is stored. A deletion
+therefore counts as part of an update unless its site has only run plain deletions and appends, as in a rolling log.
+"""
+
+from __future__ import annotations
+
+from pyspark.sql import DataFrame
+from pyspark.sql import functions as F
+
+from pfspark.model.units import counted
+from pfspark.rules import row_checks
+from pfspark.rules.change_sets import START
+from pfspark.rules.row_decisions import Wait
+from pfspark.spark.data.relation import Relation
+from pfspark.spark.graph.dag import rule
+from pfspark.sync.control.holds import HELD, MERGE, Holds
+from pfspark.sync.table.comparing.decisions import Decisions
+from pfspark.sync.table.comparing.reviews import Review, Write, review
+from pfspark.sync.table.life.observation import Observation
+from pfspark.sync.table.planning.plan import Plan
+from pfspark.sync.table.rows.row_identity import RowIdentity
+
+
+def may_have_updated(observed: Observation) -> bool:
+    """Return whether a statement may have both removed and added rows since the table last sent all its edits."""
+    are_plain = all(each.only_adds_rows or each.operation == "DELETE" for each in observed.user_commits)
+    return not (are_plain and observed.shows_all_edits) or bool(observed.tally.waiting.get(Wait.SEND))
+
+
+def review_updates(plan: Plan, decisions: Decisions, holds: Holds) -> Review | None:
+    """Return None if the incoming changes double no row, or that is approved."""
+    observed, totals, incoming = plan.observed, decisions.totals, {each.id for each in plan.incoming}
+    if not totals.deleted_twice:
+        return None
+    ranges = [
+        {"writer": each.writer, "above": each.previous, "last": each.number, "applied": observed.cursors.get(each.writer, START)}
+        | {"is_incoming": each.id in incoming and each.writer != plan.writer.label}
+        for each in observed.listing.complete
+        if each.may_have_updates
+    ]
+    has_updates = may_have_updated(observed) and bool(totals.sent_rows or totals.wait_to_send)
+    doubled = row_checks.updated_twice(
+        decisions.materialized().rows.node, updates=Relation.of(ranges, row_checks.UPDATES).node, has_unsent_updates=has_updates
+    )
+    name = RowIdentity(plan.columns.schema, ()).name
+    entries = decisions.evaluator.run(_as_held(doubled, path=observed.request.store.root_path, name=name))
+    rows = counted(entries.estimated_rows, "row")
+    subject = f"the changes of other sites, which would double {rows} that two sites have updated, because it has no key"
+    return review(observed, Write.UPDATES, entries, subject, holds)
+
+
+@rule(HELD)
+def _as_held(doubled: DataFrame, *, path: str, name: str) -> DataFrame:
+    """Turn keys into entries for `pfspark syncs held`. `name` is the SQL expression that describes a row to the user."""
+    return doubled.select(
+        F.concat(F.lit("updates "), "key").alias("deletion"),
+        F.lit(MERGE).alias("direction"),
+        F.lit(path).alias("path"),
+        F.expr(name).alias("name"),
+    )

@@ -1,0 +1,105 @@
+"""Hold a whole write of the table until an administrator decides: a replacement, a first pass, or updates that double rows."""
+
+from __future__ import annotations
+
+from enum import Enum
+from typing import NamedTuple
+
+from pfspark.rules.row_decisions import Situation, Wait
+from pfspark.spark.data.relation import Relation
+from pfspark.sync.control.holds import MERGE, REPLACEMENT_EFFECTS, Holds
+from pfspark.sync.control.requests import Command
+from pfspark.sync.records import digest
+from pfspark.sync.table.life import Action, key_choice, verdicts
+from pfspark.sync.table.life.observation import Observation
+from pfspark.sync.table.notices import Notice
+from pfspark.sync.table.planning.plan import Plan
+
+
+class Write(Enum):
+    """What is reviewed. Each value says what an approval and a rejection do."""
+
+    REPLACEMENT = REPLACEMENT_EFFECTS
+    FIRST_PASS = (
+        "Approving merges both sides, and lists the rows that this overwrites or removes as conflicts. Rejecting changes no row, "
+        "and leaves this table out of the calls that do not name it"
+    )
+    UPDATES = (
+        "Approving keeps the new rows of both sites, and rejecting replaces the tables of the other sites with this one, where "
+        "that is held in turn"
+    )
+
+    @property
+    def direction(self) -> str:
+        """The direction under which it is held."""
+        return str(Wait.WRITE) if self is Write.REPLACEMENT else MERGE
+
+    def among(self, holds: Holds) -> Holds:
+        """Return the holds that it takes the place of. A replacement ends all others, whereas deletions outlast a merge."""
+        return holds if self is Write.REPLACEMENT else holds.of_merging()
+
+
+class Review(NamedTuple):
+    """Why a `write` does not go ahead: it waits for a verdict, as the notice `hold` says, or else it is rejected."""
+
+    write: Write
+    hold: Notice | None
+
+
+def write_to_review(plan: Plan) -> Write | None:
+    """Return the kind of review that a pass may need. A repair needs none, because the user has chosen it."""
+    observed = plan.observed
+    if observed.action is Action.REPLACE:
+        return Write.REPLACEMENT
+    if plan.situation is Situation.FIRST and observed.table:
+        return Write.FIRST_PASS
+    is_declared = observed.request.is_keyless or any(each.is_keyless for each in observed.listing.complete)
+    is_routine_write = plan.situation is Situation.ROUTINE and plan.may_write
+    return Write.UPDATES if is_routine_write and not (plan.columns.key or is_declared) else None
+
+
+def standing_review(plan: Plan, holds: Holds) -> Review | None:
+    """Return the review of a write that still waits for a verdict, or None if there is none or it must be repeated.
+
+    A review can read the whole table, so it is not repeated until either side changes or a verdict arrives.
+    """
+    if (write := write_to_review(plan)) is None or holds.request:
+        return None
+    held = write.among(holds).current.get(write.direction)
+    if held is None or held.basis != _basis(plan.observed):
+        return None
+    return Review(write, _notice(plan.observed, write, held.subject, held.count))
+
+
+def review(observed: Observation, write: Write, entries: Relation, subject: str, holds: Holds) -> Review | None:
+    """Return None if a write has no `entries` to approve, or all are approved. Otherwise hold them, unless all are rejected.
+
+    `subject` is a phrase that describes them. A rejection that replaces the other sites' tables waits for a call that may send.
+    """
+    holds = write.among(holds)
+    verdict = verdicts.on_all(observed.lookup.evaluator, entries, holds)
+    if entries.is_empty or verdict is Command.APPROVE:
+        return None
+    if verdict is Command.REJECT and (observed.request.options.sends or write is Write.FIRST_PASS):
+        return Review(write, None)
+    holds.replace(entries, basis=_basis(observed), subject=subject, effects=write.value)
+    return Review(write, _notice(observed, write, subject, entries.estimated_rows))
+
+
+def _notice(observed: Observation, write: Write, subject: str, entries: int) -> Notice:
+    """Return the message that a write waits for a verdict, with the repairs that end the hold too."""
+    commands, repairs = observed.request.commands, []
+    if write is Write.FIRST_PASS:
+        repairs.append(f"To discard its rows instead, and take the replicated ones, {commands.repeat('--refill')}")
+        repairs.append(f"To replace the tables of the other sites with it, {commands.reseed()}")
+    elif write is Write.UPDATES:
+        repairs.append(f"If its rows may repeat, {commands.with_key(()).repeat()}")
+        repairs.append(f"Otherwise give it a key. {key_choice.how_to_add_key(observed)}")
+    cause = f"it is unchanged, and waits for a decision about {subject or 'its replacement'}"
+    return Notice(cause, ". ".join([write.value, *repairs, commands.decide()]), entries)
+
+
+def _basis(observed: Observation) -> str:
+    """Return a digest of the table's version and the folder's contents. A review stays valid while it is unchanged."""
+    table = observed.written_table
+    return digest(table and (table.detail.id, table.commit.version), observed.listing.digest)

@@ -1,0 +1,108 @@
+"""Settle conflicts, by sending the chosen version of each row again as one that supersedes all others.
+
+These versions have a writer of their own, so that they need neither the table nor its sync. Every site's next pass receives them
+like those of another site, and writes the rows that differ.
+"""
+
+from __future__ import annotations
+
+import time
+import uuid
+
+from pyspark.sql import DataFrame
+from pyspark.sql import functions as F
+
+from pfspark.errors import RefusedError
+from pfspark.model.units import counted
+from pfspark.rules import row_conflicts
+from pfspark.rules.change_sets import START
+from pfspark.rules.row_conflicts import Side
+from pfspark.spark.data.relation import Relation
+from pfspark.sync.records import digest
+from pfspark.sync.store import Store
+from pfspark.sync.table.change_sets import batches, generations
+from pfspark.sync.table.change_sets.listing import Listing
+from pfspark.sync.table.change_sets.manifests import Manifest, format_for
+from pfspark.sync.table.conflicts import Conflicts
+from pfspark.sync.table.delta.history import Commit
+from pfspark.sync.table.rows.row_identity import RowIdentity
+from pfspark.sync.table.rows.sizing import for_join, lazy
+
+EXAMPLES = 3
+
+
+def settle(store: Store, conflicts: Conflicts, keep: Side, where: str | None) -> int:
+    """Settle the conflicts of each key that has a losing version which meets a condition, and return the number of these keys.
+
+    The caller must keep other settlements of the folder out from before the `conflicts` were read.
+
+    Raises:
+        UsageError: If the condition is invalid.
+        RefusedError: If losers are to be kept, and one key has several that differ. Also if the lake was rolled back.
+    """
+    evaluator, listing = conflicts.listing.lookup.evaluator, conflicts.listing
+    if (selected := conflicts.selected(where)).is_empty:
+        return 0
+    if keep is Side.LOSER:
+        _require_one_loser(conflicts, selected)
+    if store.is_rolled_back():
+        raise RefusedError("The lake was rolled back, and has not recovered yet. Nothing was changed. Replicate first.")
+    chosen = evaluator.run(row_conflicts.chosen_versions(conflicts.contested.node, selected=selected.node, keep=keep))
+    manifest = _manifest(conflicts, chosen.estimated_rows)
+    versions = row_conflicts.settling_versions(
+        chosen.frame(evaluator.spark), writer=manifest.writer, number=manifest.number, micros=manifest.commit.micros, keep=keep
+    )
+    rows = conflicts.rows_of(chosen).join(
+        for_join(evaluator.spark, lazy(versions, row_conflicts.SETTLING, manifest.versions)), "key"
+    )
+    store.submit_rows(batches.posts(_as_stored(rows, RowIdentity(conflicts.schema, listing.key or ())), manifest))
+    return manifest.versions
+
+
+def _as_stored(rows: DataFrame, identity: RowIdentity) -> DataFrame:
+    """Add the `hash` that the rows have with all columns, and the empty list of those that they lack."""
+    row_hash = F.when(~F.col("is_deleted"), F.expr(identity.hash))
+    return rows.withColumns({"hash": row_hash, "lacks": F.lit(None).cast("array<string>")})
+
+
+def _require_one_loser(conflicts: Conflicts, selected: Relation) -> None:
+    evaluator = conflicts.listing.lookup.evaluator
+    if (keys := evaluator.run(row_conflicts.with_several_losers(selected.node))).is_empty:
+        return
+    name = RowIdentity(conflicts.schema, conflicts.listing.key or ()).name
+    examples = evaluator.sized_dataframe(keys).orderBy("key").limit(EXAMPLES).selectExpr(name).collect()
+    raise RefusedError(
+        f"Cannot keep the loser of {counted(keys.estimated_rows, 'row')}, because several versions have lost: "
+        f"{'; '.join(each for (each,) in examples)}. Nothing was changed. Choose one with --where, for example by its _store."
+    )
+
+
+def _manifest(conflicts: Conflicts, versions: int) -> Manifest:
+    """Describe the change set of a settlement. It follows this store's last one, so that the writers stay few."""
+    listing, micros = conflicts.listing, time.time_ns() // 1000
+    key, source = listing.key or (), digest("settlement", listing.folder.store, listing.folder.incarnation)
+    last = _last_settlement(listing, source)
+    previous = last.number if last else START
+    number = max(micros, previous + 1)  # a restored lake must not use a number again
+    return Manifest(
+        format=format_for(key, listing.generation),
+        id=uuid.uuid4().hex,
+        writer=last.writer if last else generations.new_writer(listing.folder.store),
+        previous=previous,
+        number=number,
+        versions=versions,
+        key=key,
+        columns=conflicts.schema.jsonValue(),
+        source=source,
+        commit=Commit(version=0, micros=micros),
+        approved=((previous, number),),
+        generation=listing.generation,
+        has_updates=None if key else False,
+    )
+
+
+def _last_settlement(listing: Listing, source: str) -> Manifest | None:
+    """Return the last change set from a source in the folder's generation, or None if the folder lacks any before it."""
+    own = (each for each in listing.sets if (each.manifest.source, each.manifest.generation) == (source, listing.generation))
+    last = max(own, key=lambda each: each.manifest.number, default=None)
+    return last.manifest if last and last.is_linked else None

@@ -1,0 +1,111 @@
+"""New conflicts are counted and fail the check, are shown beside their winners, and can be settled either way."""
+
+import json
+
+import pytest
+
+from pfspark import cli
+from pfspark.errors import RefusedError, UsageError
+from tests.support.schemas import assert_equal_without_problems, schemas, settle
+from tests.support.table_sync import commits
+
+ROWS = "SELECT int(id), 'old' AS v, 0 AS n FROM range(0, 4, 1, 1)"
+
+
+def start_conflicts(eu, us):
+    """US wins the rows 1 and 9, and brings back row 2, which EU has deleted."""
+    eu["t"].create(ROWS), eu.replicate(keys={"t": "id"}), us.replicate()
+    eu["t"].sql("UPDATE $t SET v = 'eu' WHERE id = 1", "DELETE FROM $t WHERE id = 2", "INSERT INTO $t VALUES (9, 'eu', 1)")
+    us["t"].sql("UPDATE $t SET v = 'us' WHERE id IN (1, 2)", "INSERT INTO $t VALUES (9, 'us', 2)")
+    eu.replicate()
+    assert [us.replicate()["t"]["conflicts"], eu.replicate()["t"]["conflicts"]] == [3, 3]
+
+
+def command(site, *arguments):
+    return cli.run(["tables", "conflicts", *arguments, "--lake", str(site.sites.path(site.host))])
+
+
+@pytest.mark.integration
+@pytest.mark.data_loss
+def test_conflicts_fail_the_check_until_either_side_is_kept(hosts):
+    eu, us = hosts
+    start_conflicts(eu, us)
+    assert not eu.problems and "3 unsettled conflicts" in eu.failed_check()
+    listed = eu.lake.table_conflicts("t", winners=True).select("id", "v", "_winner.v", "_winner._store", "_differs")
+    assert sorted(map(tuple, listed.collect())) == [
+        (1, "eu", "us", "us", ["v"]),
+        (2, None, "us", "us", []),
+        (9, "eu", "us", "us", ["v", "n"]),
+    ]
+    assert [eu.lake.settle_conflicts("t", "loser", "id < 9"), eu.lake.settle_conflicts("t")] == [2, 1]
+    assert eu.replicate() == us.replicate() == {"t": {"rows_written": 1, "rows_removed": 1}}
+    assert eu["t"].values() == us["t"].values() == {0: "old", 1: "eu", 3: "old", 9: "us"}
+    assert eu.failed_check() == us.failed_check() == ""
+
+
+@pytest.mark.exhaustive
+def test_command_shows_both_versions_and_its_advice_changes_no_table(hosts, capsys):
+    eu, us = hosts
+    start_conflicts(eu, us)
+    assert command(us) == 0
+    shown = capsys.readouterr()
+    assert [line.split()[:3] for line in shown.out.splitlines() if " 9 " in line] == [["winner", "9", "us"], ["loser", "9", "eu"]]
+    assert "--keep winner" in shown.err and command(us, "--json") == 0
+    records = [json.loads(line)["values"] for line in capsys.readouterr().out.splitlines()]
+    assert {(each["_table"], each["_winner"]["v"]) for each in records} == {(str(us.path / "t"), "us")} and len(records) == 3
+    for arguments in ("t", "--keep", "both"), ("t", "--keep", "loser", "--where", "nothing = 1"), ("--where", "true"):
+        assert command(us, *arguments) == 2
+    before = commits(eu.path, us.path)
+    assert command(us, "--keep", "winner") == 0 and us["t"].conflicts() == []
+    assert_equal_without_problems(us, eu)
+    assert commits(eu.path, us.path) == before and eu["t"].conflicts() == [] and eu.lake.settle_conflicts("t") == 0
+    assert [each.replicate(verify=True)["t"].keys() for each in hosts] == [{"checksum"}] * 2
+
+
+@pytest.mark.exhaustive
+def test_keeping_the_winner_yields_to_edits_that_it_has_not_seen(hosts):
+    """Only the edit that was sent before the settlement arrived becomes a conflict."""
+    eu, us = hosts
+    start_conflicts(eu, us)
+    us["t"].sql("DELETE FROM $t WHERE id = 2"), us.replicate()
+    us["t"].sql("UPDATE $t SET v = 'unsent' WHERE id = 1")
+    assert eu.lake.settle_conflicts("t") == 3
+    eu["t"].sql("UPDATE $t SET v = 'later' WHERE id = 9"), settle(eu, us)
+    assert eu["t"].values() == us["t"].values() == {0: "old", 1: "unsent", 3: "old", 9: "later"}
+    assert eu["t"].conflicts() == [(2, "us", "eu", False)]
+    assert [each.lake.settle_conflicts("t") for each in hosts] == [1, 1]
+    assert_equal_without_problems(eu, us)
+    assert 2 not in eu["t"].values()
+
+
+@pytest.mark.exhaustive
+def test_one_of_several_losers_must_be_chosen_at_a_site_that_sends(spark, tmp_path):
+    with schemas(spark, tmp_path, "eu", "us", "ap", "ro") as (*writers, ro):
+        eu, us, _ = writers
+        eu["t"].create(ROWS), eu.replicate(keys={"t": "id"}), ro.replicate(direction="receive"), settle(*writers)
+        eu["t"].sql("ALTER TABLE $t ADD COLUMN added int", "UPDATE $t SET added = 7 WHERE id = 1")
+        for each in writers:
+            each["t"].sql(f"UPDATE $t SET v = '{each.host}' WHERE id = 1")
+        settle(*writers, ro)
+        with pytest.raises(RefusedError, match="only receives"):
+            ro.lake.settle_conflicts("t")
+        with pytest.raises(RefusedError, match="several versions have lost: id=1"):
+            us.lake.settle_conflicts("t", "loser")
+        with pytest.raises(UsageError, match="Invalid condition"):
+            us.lake.settle_conflicts("t", "loser", "_store =")
+        assert us.lake.settle_conflicts("t", "loser", "_store = 'us'") == 1
+        assert_equal_without_problems(us, ro, *writers)
+        assert (1, "us", 0, 7) in ro["t"].rows()
+
+
+@pytest.mark.exhaustive
+def test_conflicts_of_a_table_without_a_key_are_settled(hosts):
+    """US merges a copy with two rows that EU has deleted."""
+    eu, us = hosts
+    eu["t"].create(ROWS), us["t"].create(ROWS), eu.replicate(keys={"t": False})
+    eu["t"].sql("DELETE FROM $t WHERE id < 2"), eu.replicate(), us.replicate()
+    us.decide(t="approve"), settle(us, eu)
+    assert eu["t"].conflicts() == [(0, "old", "us", False), (1, "old", "us", False)]
+    assert [us.lake.settle_conflicts("t", "loser", "id = 1"), us.lake.settle_conflicts("t")] == [1, 1]
+    assert_equal_without_problems(us, eu)
+    assert eu["t"].values().keys() == {1, 2, 3}
