@@ -64,7 +64,7 @@ class Folders:
             org: Organization name. Optional if the lake has only one.
             at: Time of the edit. Defaults to the system time.
             **props: Folder properties: `schedule`, `size_limit`, `age_limit`, `conflict`, `priority`,
-                `deleted_item_retention`, `description`, `note` and `permissions`.
+                `deleted_item_retention`, `erase_within`, `description`, `note` and `permissions`.
 
         Returns:
             The edit ID.
@@ -150,7 +150,7 @@ class Folders:
             org: Organization name. Optional if the lake has only one.
             at: Time of the edit. Defaults to the system time.
             **props: Folder properties: `schedule`, `size_limit`, `age_limit`, `conflict`, `priority`,
-                `deleted_item_retention`, `description`, `note` and `permissions`.
+                `deleted_item_retention`, `erase_within`, `description`, `note` and `permissions`.
 
         Returns:
             The edit ID.

@@ -11,7 +11,6 @@ from typing import Any, Literal
 from pfspark.errors import UsageError
 from pfspark.lake.context import LakeContext
 from pfspark.model.command_lines import optional
-from pfspark.model.paths import escape_name
 from pfspark.model.units import parse_wait
 from pfspark.sync.control.options import Options, Reports, patterns
 
@@ -114,7 +113,7 @@ class Replicate:
         limit = erase_within if erase_within is None or erase_within is False else parse_wait(erase_within)
         named = {name.lower(): columns for name, key in (keys or {}).items() if (columns := key_names(key)) is not None}
         resolved = resolve_schema(self._context.tables, schema)
-        site = open_site(self._context, org, store, f"/{escape_name(resolved.name)}" if folder is None else folder)
+        site = open_site(self._context, org, store, resolved.default_folder if folder is None else folder)
         call = optional(store=store, folder=folder, org=org, policy_exempt=policy_exempt)
         commands = Commands(
             ("replicate", as_argument(resolved.shown, resolved.path, resolved.parts), *call), site.tables.where, options,
@@ -127,6 +126,7 @@ class Replicate:
             direction=direction and options.direction,
             delete=delete,
             max_delete=max_delete,
+            is_refill=refill,
         )
         permissions = Permissions(choices, options)
         request = SchemaRequest(site, resolved, permissions, policy_exempt, commands, limit, names_folder=folder is not None)

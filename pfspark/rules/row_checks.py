@@ -173,6 +173,25 @@ def written_by_overwrite(decisions: DataFrame, *, edited: DataFrame) -> DataFram
     return ranked.where("position > coalesce(copies, 0)").select("key")
 
 
+@rule("key string")
+def new_deletions(decisions: DataFrame) -> DataFrame:
+    """Return the keys whose rows have left the table since the last pass."""
+    return decisions.where(CONDITIONS["new_deletions"]).select("key")
+
+
+@rule("key string")
+def with_key_in(keys: DataFrame, *, rows: DataFrame) -> DataFrame:
+    """Return the keys that some `ROWS` have."""
+    return keys.join(rows, "key", "left_semi")
+
+
+@rule("key string")
+def with_hash_in(instances: DataFrame, *, rows: DataFrame) -> DataFrame:
+    """Return as many of the keys of some instances with each hash as there are `rows` with that hash."""
+    ranked = row_instances.with_positions(instances.withColumn("hash", row_instances.hash_in_key()), F.col("key"))
+    return ranked.join(row_instances.count_copies(rows), "hash").where("position <= copies").select("key")
+
+
 UPDATES = "writer string, above bigint, last bigint, applied bigint, is_incoming boolean"
 """The numbers of a change set whose deletions may be parts of updates, and the number up to which the table has its writer's."""
 

@@ -1,7 +1,8 @@
 """Choose among the undominated versions of a row, and derive the version that settles its conflict.
 
-Such a version supersedes all of them. If it keeps the winner, it is no edit, so it has `SETTLING_RANK`, and loses to any edit
-that another site has made meanwhile. `row_versions` describes the columns.
+Keeping a loser is an edit, which supersedes all of them. Keeping the winner is none: it repeats the winner's row in a version
+that supersedes only the losers, and has `SETTLING_RANK`. The winner thus stays, or loses to the same edits as before.
+`row_versions` describes the columns.
 """
 
 from __future__ import annotations
@@ -18,7 +19,6 @@ from pfspark.spark.graph.dag import rule
 
 SELECTED = "key string, origin string, cn bigint, hash bigint"
 """A losing version that a user has selected."""
-SETTLING = f"key string, {row_versions.declared(' ', without=['hash'])}"
 
 
 class Side(StrEnum):
@@ -45,9 +45,15 @@ def chosen_versions(contested: DataFrame, *, selected: DataFrame, keep: Side) ->
     return keys.select("key", F.get(kept, 0).cast(ROW_VERSION).alias("winner"), others.alias("losers"), "known")
 
 
-def settling_versions(chosen: DataFrame, *, writer: str, number: int, micros: int, keep: Side) -> DataFrame:
-    """Return the `SETTLING` version of each of the `chosen_versions`. Keeping a loser is an edit, made at the time `micros`."""
-    others = row_versions.or_null(F.filter("known", lambda each: each["origin"] != writer))
+def as_settling_versions(rows: DataFrame, *, writer: str, number: int, micros: int, keep: Side) -> DataFrame:
+    """Add the fields of a version to the `chosen_versions`, which have the `hash` of the row to keep.
+
+    That differs from the winner's if a loser supplies a column which the winner lacks. The winner is then superseded too.
+    """
+    stays = F.lit(keep is Side.WINNER) & F.expr("hash <=> winner.hash")
+    others = row_versions.or_null(
+        F.filter("known", lambda each: (each["origin"] != writer) & ~(stays & (each["origin"] == F.col("winner.origin"))))
+    )
     fields = {
         "origin": F.lit(writer),
         "cn": F.lit(number).cast("bigint"),
@@ -55,4 +61,4 @@ def settling_versions(chosen: DataFrame, *, writer: str, number: int, micros: in
         "rank": F.lit(SETTLING_RANK if keep is Side.WINNER else 0),
         "predecessors": others.cast(predecessors.TYPE),
     }
-    return chosen.select("key", *(value.alias(name) for name, value in fields.items()))
+    return rows.withColumns(fields).drop("winner", "losers", "known")

@@ -76,6 +76,7 @@ class Totals:
     paired_rows: int = _count_if(f"{_IS_VALID_ROW} and {_HAS_OTHER_VERSION} and current = target")
     outdated_rows: int = _count_if(f"{_IS_VALID_ROW} and {_HAS_OTHER_VERSION} and current != target")
     deleted_elsewhere: int = _count_if(f"{_IS_VALID_ROW} and {_HAS_OTHER_VERSION} and target is null")
+    missing_rows: int = _count_if("current is null and target is not null")
     unknown_rows: int = _count_if(f"{_IS_VALID_ROW} and not ({_HAS_OTHER_VERSION})")
 
     # The rows before and after the pass

@@ -129,6 +129,9 @@ class Site(AnyStore, Protocol):
     def read_folders(self) -> SchemaFolders:
         """Return the folders as they are now."""
 
+    def limits_of_other_folders(self) -> dict[str, str]:
+        """Return what this store has passed to `set_limits` for the folders with other paths, by path."""
+
     def set_limits(self, limits: str) -> bool:
         """Store the limits of this store's calls with the schema's folder, if that exists. Return whether they are new."""
 

@@ -10,7 +10,7 @@ from datetime import timedelta
 import pytest
 
 from pfspark import cli
-from pfspark.errors import UsageError
+from pfspark.errors import RefusedError, UsageError
 from pfspark.lake.configuration.organizations import export_declaration
 from pfspark.lake.syncs import Syncs
 from pfspark.query.syncs.call_limits import CallLimits, Grant
@@ -69,6 +69,8 @@ def test_tables_of_a_call(calls, replicated, selected):
         ([{"direction": "push"}, {"direction": "both", "tables": ("b",)}, {}], ("push", True, 100)),
         ([{"direction": "push"}, {"direction": "both", "tables": ("a",)}, {}], ("both", True, 100)),
         ([{"direction": "push", "tables": ("b",)}, {"tables": ("a",)}], ("push", True, 100)),
+        ([{"exclude": ["a"]}, {"tables": ("a",), "direction": "push"}, {"exclude": ["a"]}, {}], ("push", True, 100)),
+        ([{"exclude": ["a"]}, {"tables": ("a",), "is_refill": True}, {}], ("push", True, 100)),
         ([{"max_delete": 0}, {}], ("both", True, 0)),
         ([{"max_delete": 0}, {"max_delete": 5000}], ("both", True, 5000)),
         ([{"max_delete": 0}, {"max_delete": 5000}, {}], ("both", True, 100)),
@@ -173,6 +175,35 @@ def test_limits_outlast_the_health_of_the_schema(hosts, event):
 
 
 @pytest.mark.exhaustive
+@pytest.mark.parametrize("event", ["rejoin", "forget"])
+def test_call_that_has_lost_its_folder_is_refused_instead_of_starting_another(hosts, paste, event):
+    eu, us = hosts
+    eu["t"].create(ROWS), eu["salaries"].create(SECRETS)
+    eu.replicate(keys=KEYS, tables="t", folder="/europe"), us.replicate(folder="/europe"), eu.replicate()
+    rejoin(eu, keeps_tables=True) if event == "rejoin" else Syncs(eu.lake).forget(eu.status()["europe"]["sync"])
+    with pytest.raises(RefusedError, match="was replicated through /europe") as refusal:
+        for _ in range(3):
+            eu.replicate(), us.replicate(folder="/europe")
+    paste(str(refusal.value), code=1 if event == "rejoin" else 0)
+    for _ in range(3):
+        us.replicate(folder="/europe"), eu.replicate()
+    assert not eu.problems and "sales" not in eu.status()
+    assert eu.replicate(folder="/mistyped").keys() == {"t"} and not has_secret(eu)
+
+
+@pytest.mark.exhaustive
+def test_excluded_table_is_not_sent_if_it_is_misspelled_or_renamed(hosts, mend):
+    eu, _ = hosts
+    eu["t"].create(ROWS), eu["salaries"].create(SECRETS), eu["tmp_1"].create(ROWS)
+    assert eu.replicate(keys=KEYS, exclude=["salarys", "tmp_*"]).keys() == {"t"} and eu.replicate() == {}
+    mend(eu, "salaries", "the excluded name salarys resembles it", "--exclude salaries")
+    for old, new in ("salaries", "payments"), ("payments", "archive"), ("tmp_1", "final"):
+        shutil.move(eu.path / old, eu.path / new)
+        assert eu.replicate().keys() == {new} & {"final"} and not eu.problems
+    assert not has_secret(eu) and eu.replicate(tables="archive") == {"archive": {"rows_sent": 1}}
+
+
+@pytest.mark.exhaustive
 def test_file_neither_shows_nor_prunes_the_folders_of_replicate(hosts):
     """EU applies the file, and has the folders, but has made no call."""
     eu, us = hosts
@@ -209,7 +240,7 @@ def test_limits_of_an_earlier_release_are_kept(hosts, tmp_path):
             eu["salaries"].create(SECRETS)
         calls += [
             (eu.sites.path("eu"), eu.path, options | {"keys": KEYS}),
-            (us.sites.path("us"), us.path, {"direction": "receive"}),
+            (us.sites.path("us"), us.path, {"direction": "receive", "max_delete": 500}),
         ]
     eu.lake.close(), us.lake.close(), eu.sites.lakes.clear(), (source := tmp_path / "earlier").mkdir()
     archive = subprocess.run(["git", "archive", "89cfa5dc", "pfspark", "conf"], cwd=ROOT, capture_output=True, check=True)

@@ -79,6 +79,18 @@ def test_keeping_the_winner_yields_to_edits_that_it_has_not_seen(hosts):
 
 
 @pytest.mark.exhaustive
+def test_kept_winner_still_wins_against_an_earlier_edit_that_arrives_later(spark, tmp_path):
+    with schemas(spark, tmp_path, "ap", "eu", "us") as (ap, eu, us):
+        eu["t"].create(ROWS), eu.replicate(keys={"t": "id"}), settle(us, ap)
+        for each in ap, eu, us:
+            each["t"].sql(f"UPDATE $t SET v = '{each.host}' WHERE id = 1")
+        us.replicate(), eu.replicate()
+        assert eu.lake.settle_conflicts("t") == 1
+        settle(eu, ap, us)
+        assert [each["t"].values()[1] for each in (ap, eu, us)] == ["us"] * 3 and eu["t"].conflicts() == [(1, "ap", "ap", False)]
+
+
+@pytest.mark.exhaustive
 def test_one_of_several_losers_must_be_chosen_at_a_site_that_sends(spark, tmp_path):
     with schemas(spark, tmp_path, "eu", "us", "ap", "ro") as (*writers, ro):
         eu, us, _ = writers

@@ -1,7 +1,6 @@
 """A pass holds what would overwrite, remove or double rows unasked: a first pass, a repair's deletions and rival updates."""
 
-from pathlib import Path
-
+import pyarrow.parquet as pq
 import pytest
 from deltalake import DeltaTable
 
@@ -9,6 +8,7 @@ from pfspark import cli
 from pfspark.lake.syncs import Syncs
 from tests.support.schemas import assert_equal_without_problems, schemas, settle
 from tests.support.table_sync import OLD, commits, forget_logs, session_setting
+from tests.tables.test_catch_up import rejoin
 
 KEYS = {"t": "id"}
 
@@ -19,7 +19,7 @@ def rows(first, last, value="eu", files=1):
 
 def lose_a_file(copy):
     """Delete a data file, and remove it from the log as delta-rs does."""
-    Path(DeltaTable(copy.path).file_uris()[0]).unlink()
+    min(copy.path.glob("*.parquet")).unlink()
     DeltaTable(copy.path).repair()
     forget_logs(copy.spark)
 
@@ -35,7 +35,7 @@ def test_first_pass_a_repair_and_rival_updates_change_no_table_unasked(hosts):
     eu["own"].create(rows(0, 4)), us["own"].create(rows(1, 5, "us"))
     eu["damaged"].create(rows(0, 8, files=4)), eu["accounts"].create(rows(0, 2))
     eu.replicate(keys={"own": "id", "damaged": "id"}), us.replicate()
-    assert "overwrite 3 rows here, remove 0, and send 1" in us.problems["own"]
+    assert "overwrite 3 rows here, remove 0, add 1, and send 1" in us.problems["own"]
     lose_a_file(eu["damaged"])
     for each in hosts:
         each["accounts"].sql(f"UPDATE $t SET v = 'by {each.host}' WHERE id = 1")
@@ -55,7 +55,7 @@ def test_old_copy_brings_no_deleted_row_back_until_it_is_approved(hosts, key):
     eu["t"].create(rows(3, 10)), us["t"].create(rows(0, 10))
     eu.replicate(keys={"t": key})
     eu["t"].sql("DELETE FROM $t WHERE id = 9"), eu.replicate()
-    assert us.replicate() == {} and "overwrite 0 rows here, remove 1, and send 3" in us.problems["t"]
+    assert us.replicate() == {} and "overwrite 0 rows here, remove 1, add 0, and send 3" in us.problems["t"]
     before = commits(us.sites.path("us"), us.path)
     assert us.replicate() == {} and commits(us.sites.path("us"), us.path) == before and "held" in us.failed_check()
     us.decide(t="approve"), us["t"].sql("INSERT INTO $t VALUES (20, 'later')")
@@ -71,6 +71,31 @@ def test_first_pass_needs_no_approval_for_equal_or_unknown_rows(hosts):
         eu[name].create(rows(0, 5)), us[name].create(own)
     eu.replicate(keys=dict.fromkeys(("equal", "part", "apart"), "id"))
     assert us.replicate() == {"part": {"rows_written": 3}, "apart": {"rows_sent": 3, "rows_written": 5}} and not us.problems
+
+
+@pytest.mark.exhaustive
+def test_first_pass_holds_rows_that_were_deleted_here_and_differing_ones_without_a_key(hosts):
+    eu, us = hosts
+    eu["older"].create(rows(0, 5)), us["older"].create(rows(0, 5)), us["older"].sql("DELETE FROM $t WHERE id < 2")
+    for name in "keyless", "log":
+        eu[name].create(rows(0, 3)), us[name].create(rows(0, 3, "us"))
+    eu.replicate(keys={"older": "id", "log": False})
+    assert us.replicate() == {"log": {"rows_sent": 3, "rows_written": 3}} and us.held().keys() == {"older", "keyless"}
+
+
+@pytest.mark.exhaustive
+@pytest.mark.parametrize("key", ["id", False])
+def test_rejecting_a_repair_keeps_the_edits_that_have_followed_it(hosts, key):
+    eu, us = hosts
+    eu["t"].create(rows(0, 8, files=4)), eu.replicate(keys={"t": key}), us.replicate(), lose_a_file(eu["t"])
+    first, second, third, fourth, *_ = sorted(eu["t"].values())
+    for updated, deleted in (first, second), (third, fourth):
+        eu["t"].sql(f"UPDATE $t SET v = 'new' WHERE id = {updated}", f"DELETE FROM $t WHERE id = {deleted}")
+        eu.replicate(), us.replicate()
+        assert len(eu.held()["t"]) == 2 and us["t"].values()[updated] == "new"
+    assert eu.replicate(tables="t", reseed=True) == {} and "it has lost rows" in eu.problems["t"]
+    eu.decide(t="reject"), assert_equal_without_problems(eu, us)
+    assert eu["t"].values() == dict.fromkeys({*range(8)} - {second, fourth}, "eu") | {first: "new", third: "new"}
 
 
 @pytest.mark.exhaustive
@@ -127,10 +152,10 @@ def test_rows_that_a_compaction_or_a_rebuild_of_a_damaged_table_loses_are_held(h
     eu, us = hosts
     eu["compacted"].create(rows(0, 8, files=4)), eu["rebuilt"].create(rows(0, 8, files=4))
     eu.replicate(keys={"compacted": "id", "rebuilt": "id"}), us.replicate()
-    Path(DeltaTable(eu["compacted"].path).file_uris()[0]).unlink()
+    min(eu["compacted"].path.glob("*.parquet")).unlink()
     with session_setting(spark, "spark.sql.files.ignoreMissingFiles", "true"):
         eu["compacted"].sql("OPTIMIZE $t")
-    eu["compacted"].sql("INSERT INTO $t VALUES (8, 'eu')"), lose_a_file(eu["rebuilt"])
+    eu["compacted"].sql("INSERT INTO $t VALUES (8, 'eu')", "UPDATE $t SET v = 'new' WHERE id = 8"), lose_a_file(eu["rebuilt"])
     eu.rebuild("rebuilt", f"SELECT * FROM {eu['rebuilt'].name}", keeps_log=True)
     eu.replicate(), us.replicate()
     assert eu.held().keys() == {"compacted", "rebuilt"} and [*map(len, (us["compacted"].rows(), us["rebuilt"].rows()))] == [9, 8]
@@ -174,6 +199,26 @@ def test_rival_updates_end_with_a_key_a_rejection_or_a_declaration(hosts, mend):
     eu.decide(keyed="approve", rejected="approve")
     assert_equal_without_problems(eu, us)
     assert [eu["keyed"].values()[1], eu["rejected"].values()[1], len(eu["declared"].rows())] == ["by us", "by us", 5]
+
+
+@pytest.mark.exhaustive
+def test_rival_updates_stay_held_if_one_is_sent_in_two_calls_and_after_a_rejoin(hosts):
+    eu, us = hosts
+    eu["t"].create(rows(0, 3)), settle(eu, us), update_at(eu, us)
+    eu.replicate(delete=False), eu.replicate(), us.replicate(), eu.replicate()
+    assert eu.held().keys() == us.held().keys() == {"t"}
+    rejoin(us, keeps_tables=True), settle(us, eu)
+    assert us.held().keys() == {"t"} and [each["t"].values()[1] for each in hosts] == ["by eu", "by us"]
+
+
+@pytest.mark.exhaustive
+def test_rejection_of_updates_beside_a_repair_brings_the_lost_rows_back_first(hosts):
+    eu, us = hosts
+    us["t"].create(rows(2, 8, files=3)), us["t"].sql("INSERT INTO $t VALUES (1, 'eu')"), settle(us, eu)
+    next(each for each in us["t"].path.glob("*.parquet") if pq.read_table(each).num_rows == 2).unlink()
+    DeltaTable(us["t"].path).repair(), forget_logs(us["t"].spark), update_at(eu, us), settle(eu, us)
+    us.decide(t="reject"), settle(us, eu), eu.decide(t="approve"), assert_equal_without_problems(eu, us)
+    assert eu["t"].values() == dict.fromkeys(range(2, 8), "eu") | {1: "by us"}
 
 
 @pytest.mark.exhaustive

@@ -96,6 +96,14 @@ class _LakeSite(LakeAccess):
         )
         return SchemaFolders(tables, sorted(filter(None, stored)))
 
+    def limits_of_other_folders(self) -> dict[str, str]:
+        with self._context.pinned():
+            lookup, of_store = self.current(), {"org": self.org, "store": self.name}
+            folders = lookup.values("folder_properties", "folder", **of_store, property=self._limits_property)
+            view = StoreView(RelatedFolders(lookup, self.org, self.name).of_folders([*folders]) if folders else {}, self.name)
+        paths = {each: path for each in folders if (path := view.path(each)) not in (None, self.root_path)}
+        return {str(path): view.folders[each].of_replicate[self._limits_property] for each, path in paths.items()}
+
     def set_limits(self, limits: str) -> bool:
         with self._context.pinned():
             roots = folder_refs.folders_at_path(self.current(), self.org, self.name, self.root_path)

@@ -5,6 +5,7 @@ People paste commands beside their scheduled job. See `sync.replicate.permission
 
 from __future__ import annotations
 
+import glob
 from collections.abc import Iterable
 from fnmatch import fnmatchcase
 from functools import reduce
@@ -70,7 +71,12 @@ class CallLimits(BaseModel, frozen=True):
         return name in self.started or (is_selected and not matches_any(name, self.exclude))
 
     def grant_for(self, name: str) -> Grant:
-        """Return what the calls that have covered a table were allowed to do or, if there were none, what any call was."""
+        """Return what the calls that have covered a table were allowed to do or, if there were none, what any call was.
+
+        An excluded table that was started by its name has a grant of its own, because other patterns have not covered it.
+        """
+        if matches_any(name, self.exclude) and (own := self.grants.get(glob.escape(name))):
+            return own
         covering = [each for pattern, each in self.grants.items() if matches(name, pattern)]
         return reduce(or_, covering or [*self.grants.values()] or [Grant()])
 

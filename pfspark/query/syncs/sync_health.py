@@ -146,7 +146,7 @@ class Call(BaseModel, frozen=True):
         unmatched: The patterns that matched no table.
         problems: The problems of the tables that have no health of their own, by the name of the table.
         exclude: The patterns that the last call without `--table` has excluded, or None if an earlier release has made it.
-        local: The tables that the `CallLimits` keep from replicating.
+        local: The tables that the `CallLimits` keep from replicating, and `local_ids` the Delta IDs of those excluded by name.
         included: The patterns that calls with `--table` have replicated all the same, each with the time of a recent one.
     """
 
@@ -159,6 +159,7 @@ class Call(BaseModel, frozen=True):
     problems: dict[str, str] = {}
     exclude: list[str] | None = None
     local: list[str] = []
+    local_ids: dict[str, str] = {}
     included: dict[str, datetime] = {}
 
 

@@ -5,6 +5,7 @@
 | `schema_sync` | The lock, the rounds and the watch around the calls |
 | `call` | One call, from its `request` to its `call_result` |
 | `permissions`, `stored_limits` | What a call may do with each table, given the earlier calls |
+| `disguised_tables` | Which new tables the user has meant to exclude |
 | `matching` | Which tables have which folders |
 | `member` | One table within a call: its recorded pass and its result |
 | `catch_up` | What a new or rejoined site still waits for |

@@ -28,6 +28,7 @@ from pfspark.sync.control.options import Reports
 from pfspark.sync.replicate import claims, discovery, stored_limits
 from pfspark.sync.replicate.call_result import CallResult
 from pfspark.sync.replicate.catch_up import UNKNOWN_TABLES, CatchUp
+from pfspark.sync.replicate.disguised_tables import ids_of_excluded
 from pfspark.sync.replicate.exclusions import after_limited_call, after_whole_call
 from pfspark.sync.replicate.matching import find_members
 from pfspark.sync.replicate.member import GROUP, THREADS, Member, Outcome, Shared, make_pass, observe_all, verify_table
@@ -80,9 +81,10 @@ def make_call(request: SchemaRequest, recorder: HealthRecorder, renew: Renew, re
             reports.progress(done, len(members))
         _report_waits(request, catch_up, result, has_tables=has_tables)
         if not (options.verify or options.dry_run):
-            limits = permissions.without(result.declined).limits
+            request = replace(request, permissions=permissions.without(result.declined))
+            limits = request.permissions.limits
             recorder.update(limits=limits)
-            result.has_edits |= stored_limits.store_in_folder(site, limits, folders)
+            result.has_edits |= stored_limits.store_in_folder(request, limits, folders)
     if listed is None and members and (shared.parent.is_uncreated or not shared.of_tables) and not options.verify:
         recorder.update(is_uncreated=discovery.list_names(site.tables.spark, request.schema) is None)
     _warn_once(request, result, recorder.health.call)
@@ -96,7 +98,7 @@ def make_call(request: SchemaRequest, recorder: HealthRecorder, renew: Renew, re
         call = Call(at=datetime.now(UTC), round=snapshot.row.round if options.receives else 0, left_out=left_out, local=local)
         sweeper = Sweeper(site, lambda: _swept_folders(request, site.read_folders()), renew)
         sweeps, has_swept = sweeper.run(_swept_folders(request, folders), recorder.health.sweeps)
-        _give_sign_of_life(request, recorder, call, result, sweeps, catch_up.awaited)
+        _give_sign_of_life(request, recorder, call, result, sweeps, catch_up.awaited, listed or ())
         result.add_sweeps(sweeps, has_edits=has_swept)
     result.by_table = dict(sorted(result.by_table.items()))
     return result
@@ -219,8 +221,9 @@ def _read_shared(request: SchemaRequest, snapshot: Snapshot, parent: Health, ren
 
 
 def _give_sign_of_life(
-    request: SchemaRequest, recorder: HealthRecorder, call: Call, result: CallResult, sweeps: Sweeps, awaited: list[str]
-) -> None:
+    request: SchemaRequest, recorder: HealthRecorder, call: Call, result: CallResult, sweeps: Sweeps, awaited: list[str],
+    listed: Sequence[str],
+) -> None:  # fmt: skip
     """Record in the schema's health that the call has run, with its problems and the skipped and `awaited` names.
 
     So that idle calls do not commit each time, the last record stays unless it is an hour old, a skipped name or an unmatched
@@ -233,7 +236,7 @@ def _give_sign_of_life(
     problems = {name: each for name, each in last.problems.items() if not (request.selects(name) or name == UNKNOWN_TABLES)}
     problems = {name: each for name, each in problems.items() if choices.tables or request.schema.can_have(name)}
     problems |= {name: storable(each) for name, each in result.problems.items()}
-    unmatched = {*result.unmatched, *(last.unmatched if choices.tables else ())}
+    unmatched = {*result.unmatched, *(last.unmatched if choices.tables or not choices.exclude else ())}
     is_recent = abs(call.at - last.at) < SIGN_OF_LIFE and ignored <= {*last.ignored} and unmatched <= {*last.unmatched}
     changes = {"name": request.schema.shown, "ignored": sorted(ignored), "unmatched": sorted(unmatched), "problems": problems}
     selection = (
@@ -242,4 +245,8 @@ def _give_sign_of_life(
     call = call.model_copy(update=changes | selection)
     is_same = is_recent and problems == last.problems and sweeps == recorder.health.sweeps
     is_same &= last.model_copy(update=selection) == last and call.local == last.local
+    if not is_same:
+        local = {name.lower(): name for name in listed if name.lower() in call.local}
+        # The ID of a table that is gone is kept, because it may have been moved out of the schema for a while.
+        call = call.model_copy(update={"local_ids": last.local_ids | ids_of_excluded(request, local)})
     recorder.record_pass(len(problems), problems, call=last if is_same else call, sweeps=sweeps, awaited=awaited)

@@ -21,7 +21,7 @@ class CallResult:
         unmatched: The warning about each pattern of `exclude` that matches no name.
         problems: The problems of the tables that have no health of their own.
         verified: The outcome of each verification by the ID of the table's sync.
-        declined: The tables whose first pass was rejected.
+        declined: The tables that must stay local from now on: a first pass was rejected, or an excluded table was renamed.
         omissions: The message about what only the limits of earlier calls have kept this one from doing, if anything.
         has_edits: Whether the call has submitted any edit to the lake, which must then be sent to the other sites.
     """

@@ -14,6 +14,7 @@ from pyspark.errors import PySparkException
 from pyspark.sql import SparkSession
 
 from pfspark.errors import LakeError, UsageError
+from pfspark.model.paths import escape_name
 from pfspark.model.schemas import OPTIONAL_TABLES, TABLES
 from pfspark.spark.runtime.quiet_logging import suppress_error_logs
 from pfspark.storage import locations
@@ -44,6 +45,11 @@ class Schema:
     def name(self) -> str:
         """The last part of its name, in lower case."""
         return (self.parts[-1] if self.path is None else self.path.rpartition("/")[2]).lower()
+
+    @property
+    def default_folder(self) -> str:
+        """The path of its folder, unless the user names another."""
+        return f"/{escape_name(self.name)}"
 
     @property
     def target(self) -> str:

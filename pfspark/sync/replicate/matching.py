@@ -11,9 +11,11 @@ from difflib import get_close_matches
 from pfspark.errors import PfsparkError
 from pfspark.model.units import did_you_mean
 from pfspark.query.syncs.call_limits import matches
+from pfspark.query.syncs.sync_health import Call
 from pfspark.sync.replicate import discovery
 from pfspark.sync.replicate.call_result import CallResult
 from pfspark.sync.replicate.catch_up import CatchUp
+from pfspark.sync.replicate.disguised_tables import misspelled_exclusions
 from pfspark.sync.replicate.member import Member, Shared
 from pfspark.sync.replicate.missing_schema import may_have_existed
 from pfspark.sync.replicate.request import SchemaRequest
@@ -41,7 +43,8 @@ def find_members(
     only be unmounted.
     """
     site, schema, options = request.site, request.schema, request.options
-    result.unmatched, folders = _unmatched_exclusions(request, [*(listed or ()), *folders]), _selected(request, folders)
+    names, last = {name.lower() for name in (*(listed or ()), *folders)}, shared.parent.call
+    result.unmatched, folders = _unmatched_exclusions(request, names), _selected(request, folders)
     if listed is None and not (options.refill or options.reset) and may_have_existed(shared):
         for name in folders:
             refill = request.commands_for(name).repeat("--refill")
@@ -55,7 +58,9 @@ def find_members(
     if listed is None and receives and not (options.dry_run or options.verify):
         discovery.create_schema(site.tables.spark, schema)
     unpaired = [name for name in local if name not in folders and request.permissions.of(name).options.sends]
-    examined = zip(unpaired, pool.map(lambda name: _examine(request, local[name], result), unpaired), strict=True)
+    unpaired = _without_misspelled(request, unpaired, names, last, result)
+    excluded = {id: name for name, id in last.local_ids.items() if not request.permissions.limits.covers(name)} if last else {}
+    examined = zip(unpaired, pool.map(lambda name: _examine(request, local[name], excluded, result), unpaired), strict=True)
     new = {name: rows for name, rows in examined if rows is not None}
     if _add_folders(request, new, folders, shared, catch_up, result):
         folders, result.has_edits = _selected(request, site.read_folders().tables), True
@@ -141,19 +146,39 @@ def _unmatched_exclusions(request: SchemaRequest, names: Iterable[str]) -> dict[
     return warnings
 
 
-def _examine(request: SchemaRequest, name: str, result: CallResult) -> int | None:
+def _without_misspelled(
+    request: SchemaRequest, new: Sequence[str], names: Collection[str], last: Call | None, result: CallResult
+) -> list[str]:
+    """Return the `new` tables that may start. One that an exclusion may misspell gets a problem, until a call names it."""
+    unnamed = [name for name in new if not request.permissions.names_exactly(name)]
+    patterns = [each.lower() for each in (*request.options.exclude, *(last.unmatched if last else ()))]
+    misspelled = misspelled_exclusions(sorted({*map(request.schema.unqualified, patterns)}), unnamed, names)
+    for name, pattern in misspelled.items():
+        start, exclude = request.commands_for(name).repeat(), request.commands.repeat("--exclude", glob.escape(name))
+        cause = f"it was not sent, because the excluded name {pattern} resembles it, and matches no table"
+        result.add_problem(name, request.problem(name, cause, f"To replicate it, {start}. To exclude it, {exclude}"))
+    return [name for name in new if name not in misspelled]
+
+
+def _examine(request: SchemaRequest, name: str, excluded: Mapping[str, str], result: CallResult) -> int | None:
     """Check whether a name in the schema that has no folder yet is a Delta table that can be replicated.
 
     If so, return its row count in a dry run, and 0 otherwise. If not, or if it cannot be read, note the reason in `result` and
-    return None.
+    return None. `excluded` has the former name of each Delta ID that stays local unless the call names it.
     """
     shown = request.schema.show(name)
     try:
         with completing_errors(shown, request.commands_for(name.lower())), reporting_failures(f"Table {shown} cannot be read"):
             try:
-                if table := open_table(request.site.tables.spark, request.schema.table(name)):
+                if (table := open_table(request.site.tables.spark, request.schema.table(name))) is None:
+                    result.ignored[name] = "It is not a Delta table."
+                elif table.detail.id in excluded and not request.permissions.names_exactly(name.lower()):
+                    result.ignored[name] = (
+                        f"It is the excluded table {excluded[table.detail.id]}. To start it, name it with --table."
+                    )
+                    result.declined.append(name.lower())
+                else:
                     return table.count_rows() if request.options.dry_run else 0
-                result.ignored[name] = "It is not a Delta table."
             except NotDeltaError as error:
                 result.ignored[name] = str(error)
     except PfsparkError as error:

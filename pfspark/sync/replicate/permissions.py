@@ -25,6 +25,8 @@ class Choices:
     direction: str | None = None
     delete: bool | None = None
     max_delete: int | None = None
+    is_refill: bool = False
+    """Whether the call only refills its tables. One that it starts must not be sent by a later call."""
 
     def selects(self, name: str) -> bool:
         """Return whether these options cover a table."""
@@ -84,6 +86,10 @@ class Permissions:
         key = choices.keys.get(name, None if name in self.keyed else earlier_key)
         return Permission(options, usual, key, is_keyless=earlier_key == ())
 
+    def names_exactly(self, name: str) -> bool:
+        """Return whether the call has a table's very name in `--table`."""
+        return name in map(_exact_name, self.choices.tables)
+
     def without(self, names: Collection[str]) -> Permissions:
         """Return the permissions under which some tables that have never replicated stay local."""
         exclusion = Choices(exclude=frozenset(map(glob.escape, names)))
@@ -104,9 +110,12 @@ def after_call(limits: CallLimits, choices: Choices, replicated: Collection[str]
     """Return the limits that hold from a call on. `replicated` has the tables that this site has replicated before it."""
     grants = dict(limits.grants)
     for pattern in choices.tables or [*limits.grants] or [ALL_TABLES]:
-        usual = limits.grant_for(pattern)
+        name = _exact_name(pattern)
+        usual = limits.grant_for(name or pattern)
         grant = choices.instead_of(usual)
-        if not matches_any(pattern, limits.grants):
+        if choices.tables and name and not limits.covers(name) and matches_any(name, limits.exclude):
+            grants[pattern] = grant.model_copy(update={"direction": "push"}) if choices.is_refill else grant
+        elif not matches_any(pattern, limits.grants):
             grants[pattern] = grant
         elif grant | usual != usual:
             grants[pattern] = grant | usual

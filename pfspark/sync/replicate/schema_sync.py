@@ -17,7 +17,7 @@ from pfspark.query.syncs import sync_health
 from pfspark.query.syncs.call_limits import CallLimits
 from pfspark.query.syncs.sync_health import Health
 from pfspark.sync.control.exclusion import Renew, exclusive
-from pfspark.sync.control.health import HealthRecorder, new_health, read_health
+from pfspark.sync.control.health import HealthRecorder, forget, new_health, read_health
 from pfspark.sync.control.options import Reports
 from pfspark.sync.control.supervision import delegate_reset, keep_watching
 from pfspark.sync.control.watch import Outcome, Rounds
@@ -26,6 +26,7 @@ from pfspark.sync.replicate.call_result import CallResult
 from pfspark.sync.replicate.permissions import after_call
 from pfspark.sync.replicate.request import SchemaRequest
 from pfspark.sync.replicate.results import CHANGES, TableResult, table_result
+from pfspark.sync.replicate.stored_limits import OtherFolderError
 from pfspark.sync.table.remedies import as_problem, completing_errors
 from pfspark.sync.table.table_sync import reporting_failures
 from pfspark.sync.tree.summaries import Deferred
@@ -122,6 +123,11 @@ def _recorded_call(request: SchemaRequest, recorder: HealthRecorder, renew: Rene
             if problem := request.site.runner.config_errors.get(request.site.org):
                 raise RefusedError(problem)
             return make_call(request, recorder, renew, reports)
+    except OtherFolderError:
+        # The calls of a rejoined site have recorded the default folder while they waited for the others.
+        if recorder.health.row_at and not (request.options.verify or request.options.dry_run):
+            forget(request.site.tables, recorder.health)
+        raise
     except PfsparkError as error:
         # `row_at` is set once the health is stored.
         if recorder.health.row_at and not (request.options.verify or isinstance(error, OtherWriterError)):

@@ -8,30 +8,39 @@ from __future__ import annotations
 
 import glob
 import logging
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from datetime import datetime
-from functools import reduce
 from itertools import product
-from operator import or_
+from typing import NamedTuple
 
 from pydantic import ValidationError
 
 from pfspark.errors import PfsparkError, RefusedError
 from pfspark.query.syncs.call_limits import ALL_TABLES, CallLimits, Grant, matches_any
-from pfspark.query.syncs.sync_health import Call, Health, TableFacts
+from pfspark.query.syncs.sync_health import Call, Health
 from pfspark.spark.execution.evaluator import Evaluator
 from pfspark.storage.rounds.cursors import to_micros
 from pfspark.sync.records import digest
 from pfspark.sync.replicate.member import Shared
 from pfspark.sync.replicate.permissions import Permissions, after_call
 from pfspark.sync.replicate.request import SchemaRequest
-from pfspark.sync.store import SchemaFolders, Site
+from pfspark.sync.store import SchemaFolders
 from pfspark.sync.table.delta.user_table import NotDeltaError, open_table
 from pfspark.sync.table.state.pass_state import State
 from pfspark.sync.table.state.records import read_all_records
 from pfspark.sync.table.table_sync import reporting_failures
 
 logger = logging.getLogger(__name__)
+
+
+class OtherFolderError(RefusedError):
+    """The schema's default folder is not the one that its earlier calls have used."""
+
+
+class _InFolder(CallLimits, frozen=True):
+    """The limits that a folder has. `schema_id` is a digest of the schema's name, by which that finds its folder again."""
+
+    schema_id: str = ""
 
 
 def find_permissions(
@@ -48,26 +57,47 @@ def find_permissions(
     recorded = [each.limits or _derived(request, each.call, tables, listed) for each in schemas if each.limits or each.call]
     # The calls of a rejoined site that have waited for the folder could not obey its limits, so they must not widen them.
     found = [*recorded, *in_folders] if tables else [*in_folders, *recorded]
-    if not found:  # a table that one folder of the schema leaves out must not start through another
-        same_schema = (each for each in shared.known.values() if each.target == shared.parent.target)
-        found = [CallLimits(exclude=each.limits.exclude) for each in same_schema if each.limits]
+    if not (tables or in_folders):
+        found += _of_other_folders(request, shared, is_new=not recorded)
     limits = after_call(_merged(found), request.permissions.choices, replicated)
     failed = {name for name, each in tables.items() if any(one.error for one in each.passes.values())}
     return Permissions(request.permissions.choices, request.options, limits, keyed=replicated | failed)
 
 
-def store_in_folder(site: Site, limits: CallLimits, folders: SchemaFolders) -> bool:
+def _of_other_folders(request: SchemaRequest, shared: Shared, *, is_new: bool) -> list[CallLimits]:
+    """Return the limits under which a schema without replicated tables has used other folders, if it `is_new` to this one.
+
+    Raises:
+        OtherFolderError: If the call names no folder, and this lake has forgotten the one that its earlier calls have used.
+    """
+    site, target = request.site, request.schema.target
+    stored = {path: _parsed(text) for path, text in site.limits_of_other_folders().items()}
+    in_folders = {path: each for path, each in stored.items() if each.schema_id == digest(target)}
+    if in_folders and not request.names_folder:
+        raise OtherFolderError(
+            f"Schema {request.schema.shown} was replicated through {' and '.join(in_folders)}, and this call names no --folder. "
+            f"Nothing was changed. To go on, {request.commands.retry('--folder', min(in_folders))}."
+        )
+    others = (each for each in shared.known.values() if each.target == target and each.id != shared.parent.id)
+    return [*(each.limits for each in others if each.limits), *in_folders.values()] if is_new else []
+
+
+def store_in_folder(request: SchemaRequest, limits: CallLimits, folders: SchemaFolders) -> bool:
     """Give the schema's folder a site's limits, unless it has them or none is needed. Return whether it has got them."""
-    text = limits.model_dump_json(exclude={"keys"}, exclude_defaults=True)
-    if {*folders.limits} == {text} or (limits.are_default and not folders.limits):
+    site = request.site
+    stored = _InFolder(
+        grants=limits.grants, exclude=limits.exclude, started=limits.started, schema_id=digest(request.schema.target)
+    )
+    text, is_usual_folder = stored.model_dump_json(exclude_defaults=True), site.root_path == request.schema.default_folder
+    if {*folders.limits} == {text} or (limits.are_default and is_usual_folder and not folders.limits):
         return False
     # An edit of a lake that was rolled back would reuse a change number.
     return not site.runner.is_rolled_back(site.org) and site.set_limits(text)
 
 
-def _parsed(text: str) -> CallLimits:
+def _parsed(text: str) -> _InFolder:
     try:
-        return CallLimits.model_validate_json(text)
+        return _InFolder.model_validate_json(text)
     except ValidationError as error:
         raise RefusedError("The limits of this site's earlier calls cannot be read. Upgrade pfspark at this site.") from error
 
@@ -82,7 +112,10 @@ def _merged(found: Sequence[CallLimits]) -> CallLimits:
 def _derived(request: SchemaRequest, call: Call | None, tables: Mapping[str, Health], listed: Sequence[str]) -> CallLimits:
     """Return the limits of a release that has recorded only its last `call`, and the health and state of its `tables`."""
     assert call is not None
-    exclude, grant = [each.lower() for each in call.exclude or ()], _derived_grant(request, tables.values())
+    exclude, grant = (
+        [each.lower() for each in call.exclude or ()],
+        _derived_grant(request, tables.values(), is_certain=call.exclude is not None),
+    )
     known = {*tables, *map(str.lower, call.ignored), *call.problems}
     unknown = (name for name in listed if name.lower() not in known and not matches_any(name.lower(), exclude))
     left_out = [name.lower() for name in unknown if request.schema.can_have(name) and _existed_at(request, name, call.at)]
@@ -104,22 +137,34 @@ def _existed_at(request: SchemaRequest, name: str, at: datetime) -> bool:
         return not isinstance(error, NotDeltaError)
 
 
-def _derived_grant(request: SchemaRequest, tables: Collection[Health]) -> Grant | None:
-    """Return the most that the passes over some tables were allowed to do, or None if none has stored a state."""
+def _derived_grant(request: SchemaRequest, tables: Collection[Health], *, is_certain: bool) -> Grant | None:
+    """Return the most that the passes over some tables were allowed to do, or None if none has stored a state.
+
+    Unless it `is_certain` that their release has recorded `State.sends_deletions`, they may have been allowed anything.
+    """
     site, facts = request.site, {each.table.pair: each.table for each in tables if each.table}
     evaluator = Evaluator(site.tables.session, site.runner.materializer)
     records = read_all_records(site.tables, evaluator, [*facts]) if facts else {}
-    states = ((facts[pair], state) for pair, each in records.items() for state in each.states[:1] if not state.is_retired)
-    grants = [grant for of_table, state in states for grant in _grants_shown_by(of_table, state, request.options.max_delete)]
-    return reduce(or_, grants) if grants else None
+    if not (states := [state for each in records.values() for state in each.states[:1] if not state.is_retired]):
+        return None
+    known = [each for state in states if (each := _last_options(state, request.options.max_delete))]
+    is_unlimited = any(each.sends_deletions for each in states) or not (known or is_certain)
+    sends = is_unlimited or any(each.sends for each in known) or any(each.writer in each.cursors for each in states)
+    # A refill removes rows whatever the options are, so at a site that sends only the passes that send count.
+    delete = is_unlimited or any(each.delete and (each.sends or not sends) for each in known)
+    receives = any(each.round is not None for each in facts.values())
+    return Grant(direction="push" if not sends else "both" if receives else "pull", delete=delete)
 
 
-def _grants_shown_by(facts: TableFacts, state: State, max_delete: int | None) -> Iterator[Grant]:
-    """Yield what the passes over a table were allowed to do. The state has only a digest of the last one's options."""
+class _LastOptions(NamedTuple):
+    sends: bool
+    delete: bool
+
+
+def _last_options(state: State, max_delete: int | None) -> _LastOptions | None:
+    """Return the options of a table's last pass, of which its state has a digest, or None if it had another `max_delete`."""
     flags = True, False
-    for sends, writes, delete, limit, only_inserts in product(flags, flags, flags, {None, max_delete}, flags):
-        if state.options == digest(sends, writes, delete, limit, False, only_inserts) and not state.sends_deletions:
-            has_received = writes or facts.round is not None
-            yield Grant(direction="push" if not sends else "both" if has_received else "pull", delete=delete)
-            return
-    yield Grant(direction="pull" if facts.round is None else "both")
+    for sends, writes, delete, limit, reset, only_inserts in product(flags, flags, flags, {None, max_delete}, flags, flags):
+        if state.options == digest(sends, writes, delete, limit, reset, only_inserts):
+            return _LastOptions(sends, delete)
+    return None

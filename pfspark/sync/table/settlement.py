@@ -1,4 +1,4 @@
-"""Settle conflicts, by sending the chosen version of each row again as one that supersedes all others.
+"""Settle conflicts, by sending the chosen version of each row again as one that supersedes the losers.
 
 These versions have a writer of their own, so that they need neither the table nor its sync. Every site's next pass receives them
 like those of another site, and writes the rows that differ.
@@ -26,7 +26,7 @@ from pfspark.sync.table.change_sets.manifests import Manifest, format_for
 from pfspark.sync.table.conflicts import Conflicts
 from pfspark.sync.table.delta.history import Commit
 from pfspark.sync.table.rows.row_identity import RowIdentity
-from pfspark.sync.table.rows.sizing import for_join, lazy
+from pfspark.sync.table.rows.sizing import for_join
 
 EXAMPLES = 3
 
@@ -49,13 +49,12 @@ def settle(store: Store, conflicts: Conflicts, keep: Side, where: str | None) ->
         raise RefusedError("The lake was rolled back, and has not recovered yet. Nothing was changed. Replicate first.")
     chosen = evaluator.run(row_conflicts.chosen_versions(conflicts.contested.node, selected=selected.node, keep=keep))
     manifest = _manifest(conflicts, chosen.estimated_rows)
-    versions = row_conflicts.settling_versions(
-        chosen.frame(evaluator.spark), writer=manifest.writer, number=manifest.number, micros=manifest.commit.micros, keep=keep
-    )
-    rows = conflicts.rows_of(chosen).join(
-        for_join(evaluator.spark, lazy(versions, row_conflicts.SETTLING, manifest.versions)), "key"
-    )
-    store.submit_rows(batches.posts(_as_stored(rows, RowIdentity(conflicts.schema, listing.key or ())), manifest))
+    rows = _as_stored(conflicts.rows_of(chosen), RowIdentity(conflicts.schema, listing.key or ()))
+    versions = row_conflicts.as_settling_versions(
+        rows.join(for_join(evaluator.spark, chosen), "key"),
+        writer=manifest.writer, number=manifest.number, micros=manifest.commit.micros, keep=keep,
+    )  # fmt: skip
+    store.submit_rows(batches.posts(versions, manifest))
     return manifest.versions
 
 

@@ -59,9 +59,10 @@ from pfspark.sync.table.applying.writing import (
 from pfspark.sync.table.change_sets import rewriting
 from pfspark.sync.table.comparing.comparison import equals_replicated
 from pfspark.sync.table.comparing.decisions import Decisions, compare_rows
-from pfspark.sync.table.comparing.deletion_limit import Held, limit_deletions, limit_for, require_valid_keys
+from pfspark.sync.table.comparing.deletion_limit import Held, Limit, limit_deletions, require_valid_keys
 from pfspark.sync.table.comparing.doubled_rows import review_updates
 from pfspark.sync.table.comparing.first_pass import review_first_pass
+from pfspark.sync.table.comparing.lost_rows import find_damage
 from pfspark.sync.table.comparing.oversized_rows import OversizedRowError, leave_out_oversized_rows
 from pfspark.sync.table.comparing.replacement import Replacement, plan_replacement, review_replacement
 from pfspark.sync.table.comparing.reviews import Review, Write, standing_review, write_to_review
@@ -263,7 +264,7 @@ def _follow(plan: Plan, supervisor: Supervisor) -> Next:
         log.facts = facts.facts_after(plan, observed.state, log.facts) if observed.state and log.facts else log.facts
         return Next.NOTHING
     if review := standing_review(plan, supervisor.holds):
-        return _stop_write(observed.request, review, supervisor)
+        return _stop_write(plan, review, supervisor)
     supervisor.renew()
     if observed.written_table and not observed.request.is_policy_exempt:
         policies.require_no_policies(observed.request.store.tables.spark, observed.request.name)
@@ -319,12 +320,14 @@ def _synchronize_rows(plan: Plan, supervisor: Supervisor) -> Next:
     observed, request, log = plan.observed, plan.observed.request, supervisor.log
     require_valid_keys(decisions := compare_rows(plan), request, observed.former_state)
     decisions = leave_out_oversized_rows(decisions) if request.measures_rows else decisions
-    decisions, held = limit_deletions(decisions, limit_for(plan, decisions.totals), supervisor.holds)
+    damage, path = find_damage(plan, decisions.totals), request.store.root_path
+    limit = Limit(request.options.limit, observed.rebuild, plan.receives_rebuild, observed.state, path, damage)
+    decisions, held = limit_deletions(decisions, limit, supervisor.holds)
     decisions, composed = compose_rows(leave_out_changes(decisions, only_appends=plan.only_appends))
     # There is an `outdated_table` if the whole table is to be overwritten with the replicated rows.
     replacement = plan_replacement(observed, decisions) if observed.outdated_table else None
     if review := _review(plan, decisions, replacement, supervisor.holds):
-        return _stop_write(request, review, supervisor)
+        return _stop_write(plan, review, supervisor)
     if not (keeps_rows := bool(replacement and replacement.keeps_rows)):
         replacement = replacement and unfit_parts.fit_replacement(plan, decisions, composed, replacement)
         decisions = leave_out_unfit_rows(decisions, composed, replacement.partitioned_table if replacement else observed.table)
@@ -361,15 +364,17 @@ def _review(plan: Plan, decisions: Decisions, replacement: Replacement | None, h
     if replacement and kind is Write.REPLACEMENT:
         return review_replacement(plan.observed, decisions, replacement, holds)
     if kind is Write.FIRST_PASS:
-        return review_first_pass(plan.observed, decisions.totals, holds)
+        return review_first_pass(plan, decisions, holds)
     return review_updates(plan, decisions, holds) if kind is Write.UPDATES else None
 
 
-def _stop_write(request: Request, review: Review, supervisor: Supervisor) -> Next:
+def _stop_write(plan: Plan, review: Review, supervisor: Supervisor) -> Next:
     """Report a write that is held or rejected, and return what follows instead."""
+    request = plan.observed.request
     if review.hold:
         supervisor.log.report(review.hold)
-        return Next.ONLY_SENDING if review.write is Write.UPDATES and request.options.sends else Next.NOTHING
+        # Any other pass than a routine one records the incoming changes even if it only sends, which would end the hold.
+        return Next.ONLY_SENDING if plan.situation is Situation.ROUTINE and request.options.sends else Next.NOTHING
     if review.write is not Write.FIRST_PASS:
         return Next.AFTER_REJECTION
     supervisor.holds.of_merging().replace()

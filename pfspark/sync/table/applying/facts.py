@@ -25,7 +25,9 @@ def facts_after(plan: Plan, state: State, earlier: TableFacts) -> TableFacts:
     """
     observed, tally = plan.observed, state.tally
     rows = tally.rows if tally.table_rows is None else tally.table_rows
-    facts = earlier.model_copy(update={"rows": rows, "conflicts": tally.conflicts, "is_dropped": False, "can_be_awaited": True})
+    # A table that only sends never learns that a conflict has ended, so the other sites must report it.
+    conflicts = None if tally.conflicts and not plan.may_write and earlier.round is None else tally.conflicts
+    facts = earlier.model_copy(update={"rows": rows, "conflicts": conflicts, "is_dropped": False, "can_be_awaited": True})
     # A pass that finds nothing to do returns the very state object that it has observed.
     if has_worked := state is not observed.state or facts.passed_at is None:
         facts = facts.model_copy(update={"passed_at": from_micros(state.step)})

@@ -53,7 +53,7 @@ def send(plan: Plan, decisions: Decisions, held: Held, reports: Reports) -> bool
     )
     # Bounds stay in the lake for good. Those of a table without a key are values of its rows, which must be erasable.
     has_bounds, removed = bool(plan.columns.key) or observed.listing.folder.erase_within is False, decisions.inputs.removed
-    has_updates = bool(decisions.totals.sent_rows and decisions.totals.sent_deletions) and may_have_updated(observed)
+    has_updates = decisions.totals.sent_deletions > 0 and may_have_updated(observed, has_new_rows=decisions.totals.sent_rows > 0)
     manifest = Manifest(
         format=format_for(plan.columns.key, generation, overwrite),
         id=uuid.uuid4().hex,

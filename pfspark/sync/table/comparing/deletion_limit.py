@@ -16,8 +16,8 @@ from pyspark.sql import functions as F
 from pfspark.errors import RefusedError
 from pfspark.model.units import counted
 from pfspark.query.syncs import sync_health
-from pfspark.rules.row_decisions import Allowed, Situation, Wait
-from pfspark.rules.row_totals import CONDITIONS, Totals
+from pfspark.rules.row_decisions import Allowed, Wait
+from pfspark.rules.row_totals import CONDITIONS
 from pfspark.spark.data.conversion import struct
 from pfspark.spark.data.relation import Relation
 from pfspark.spark.graph.dag import rule
@@ -25,10 +25,10 @@ from pfspark.sync.control.holds import HELD, STILL_HELD, Holds
 from pfspark.sync.control.requests import Command
 from pfspark.sync.table.change_sets.manifests import Manifest
 from pfspark.sync.table.comparing.decisions import Decisions, decide
+from pfspark.sync.table.comparing.lost_rows import NO_KEYS, Damage, deleted_since
 from pfspark.sync.table.comparing.overwritten_rows import warn_about_earlier_edits, written_by
 from pfspark.sync.table.life import Loss, verdicts
 from pfspark.sync.table.life.observation import Rebuild
-from pfspark.sync.table.planning.plan import Plan
 from pfspark.sync.table.request import Request
 from pfspark.sync.table.rows.row_identity import RowIdentity
 from pfspark.sync.table.state.pass_state import State, UnsentRebuild
@@ -46,7 +46,7 @@ class Limit(NamedTuple):
         rebuild: The unsent rebuild or overwrite of the table, if any. `receives_rebuild` is whether it applies another site's.
         state: The state of the last pass, which shows the earlier holds.
         path: The path of the folder, under which held deletions are listed.
-        has_lost_rows: Whether the table's own deletions may be damage, so that none is sent without an approval.
+        damage: Any loss of the table's rows, which is never sent without an approval.
     """
 
     rows: int
@@ -54,32 +54,17 @@ class Limit(NamedTuple):
     receives_rebuild: bool
     state: State | None
     path: str
-    has_lost_rows: bool
+    damage: Damage | None
 
     def cause(self, direction: Wait, deletions: int, loss: Loss) -> str | None:
         """Return a clause that says why some `deletions` with a `loss` need an approval, or None if they need none."""
-        if direction is Wait.SEND and self.has_lost_rows and deletions:
+        if direction is Wait.SEND and self.damage and deletions:
             return "rows have left the table although no statement has deleted them, as after the repair of a lost file"
         if not loss.exceeds(self.rows):
             return None
         where = "at the other sites" if direction is Wait.SEND else "here"
         # `max` keeps the rows before the loss from being fewer than the lost ones.
         return f"the limit is {self.rows:,}, and they would delete {loss.rows:,} of {counted(max(loss), 'row')} {where}"
-
-
-def limit_for(plan: Plan, totals: Totals) -> Limit:
-    """Return the limit for a pass whose decisions have these totals.
-
-    Rows are lost after a repair, and if they have gone although every commit has only added rows. An OPTIMIZE that ignores
-    missing files does that.
-    """
-    observed, request = plan.observed, plan.observed.request
-    is_routine = plan.situation is Situation.ROUTINE and observed.shows_all_edits
-    have_vanished = is_routine and totals.new_deletions > 0 and all(each.only_adds_rows for each in observed.user_commits)
-    has_lost_rows = observed.is_repaired or have_vanished
-    return Limit(
-        request.options.limit, observed.rebuild, plan.receives_rebuild, observed.state, request.store.root_path, has_lost_rows
-    )
 
 
 class Hold(NamedTuple):
@@ -138,7 +123,7 @@ def limit_deletions(decisions: Decisions, limit: Limit, holds: Holds) -> tuple[D
     sends_deletions = decisions.mode.sends is Allowed.ROWS_AND_DELETIONS
     for direction in [Wait.WRITE] if rebuild and rebuild.is_counted else Wait:
         decisions, held = _limit_direction(decisions, limit, held, direction, holds)
-    return decisions, replace(held, has_lost_rows=limit.has_lost_rows and (Wait.SEND in held.by_direction or not sends_deletions))
+    return decisions, replace(held, has_lost_rows=bool(limit.damage) and (Wait.SEND in held.by_direction or not sends_deletions))
 
 
 def _limit_direction(decisions: Decisions, limit: Limit, held: Held, direction: Wait, holds: Holds) -> tuple[Decisions, Held]:
@@ -153,7 +138,7 @@ def _limit_direction(decisions: Decisions, limit: Limit, held: Held, direction: 
     loss = _loss(decisions, limit, direction, count, earlier)
     # The edits of other sites can bring all rows back. A rejection must still discard those that the overwrite has written.
     if overwrite and earlier and not count and verdicts.on_overwrite(evaluator, overwrite, holds) is Command.REJECT:
-        if undone := _undo_overwrite(decisions.materialized(), overwrite, Relation.empty(struct("key string"))):
+        if undone := _undo_overwrite(decisions.materialized(), overwrite, NO_KEYS):
             return undone, held
         entries = holds.listed.where(lambda column: column("direction") == str(Wait.SEND))
         return _sending_nothing(decisions), _overwrite_held(Hold(earlier.count, _INSEPARABLE, loss.before), entries)
@@ -162,8 +147,11 @@ def _limit_direction(decisions: Decisions, limit: Limit, held: Held, direction: 
     if not (limit.cause(direction, count, loss) or (count and earlier and not is_filled_again)):
         return decisions, held
     decisions = decisions.materialized()
+    # A rejection of the damage must not undo what users have deleted or updated since.
+    damage = limit.damage if is_outgoing and not (overwrite or loss.exceeds(limit.rows)) else None
     deletions = _deletions(
         decisions.rows.node,
+        exempt=(deleted_since(damage, decisions) if damage else NO_KEYS).node,
         approvals=_approvals(decisions.inputs.reader.listing.complete).node,
         direction=direction,
         statement=verdicts.overwrite_id(overwrite) if overwrite else None,
@@ -273,24 +261,25 @@ def _approvals(manifests: Iterable[Manifest]) -> Relation:
 
 @rule(f"key string, {HELD}, is_exempt boolean")
 def _deletions(
-    decisions: DataFrame, *, approvals: DataFrame, direction: Wait, statement: str | None, path: str, name: str
+    decisions: DataFrame, *, approvals: DataFrame, exempt: DataFrame, direction: Wait, statement: str | None, path: str, name: str
 ) -> DataFrame:
     """Return one row for each deletion of a direction, in the columns of the list of held deletions.
 
     `deletion` is the ID to which a verdict applies. For a received deletion it includes the version, so that the verdict does not
     cover a later deletion of the same key, and for that of an overwrite the `statement`. `is_exempt` is true if the sending site
-    has approved it. `name` is the SQL expression that describes the row to the user.
+    has approved it, and for the `exempt` keys. `name` is the SQL expression that describes the row to the user.
     """
     is_incoming = F.lit(direction is Wait.WRITE)
     # A version is identified by its sender (`origin`) and its number (`cn`).
     covers = is_incoming & F.expr("winner.origin = writer and winner.cn > above and winner.cn <= last")
     is_deletion = CONDITIONS["received_deletions" if direction is Wait.WRITE else "deleted_rows"]
     rows = decisions.where(is_deletion).join(F.broadcast(approvals.distinct()), covers, "left")
+    rows = rows.join(exempt.withColumn("is_listed", F.lit(True)), "key", "left")
     version = F.when(is_incoming, F.concat_ws(":", "winner.origin", "winner.cn"))
     return rows.select(
         "key", F.concat_ws(" ", F.lit(str(direction)), "key", version, F.lit(statement).cast("string")).alias("deletion"),
         F.lit(str(direction)).alias("direction"), F.lit(path).alias("path"), F.expr(name).alias("name"),
-        F.col("writer").isNotNull().alias("is_exempt"),
+        F.expr("writer is not null or is_listed is not null").alias("is_exempt"),
     )  # fmt: skip
 
 

@@ -23,16 +23,16 @@ from pfspark.sync.table.planning.plan import Plan
 from pfspark.sync.table.rows.row_identity import RowIdentity
 
 
-def may_have_updated(observed: Observation) -> bool:
-    """Return whether a statement may have both removed and added rows since the table last sent all its edits."""
+def may_have_updated(observed: Observation, *, has_new_rows: bool) -> bool:
+    """Return whether the table's unsent deletions may be parts of updates. An earlier pass may have sent the other parts."""
     are_plain = all(each.only_adds_rows or each.operation == "DELETE" for each in observed.user_commits)
-    return not (are_plain and observed.shows_all_edits) or bool(observed.tally.waiting.get(Wait.SEND))
+    return (has_new_rows and not (are_plain and observed.shows_all_edits)) or bool(observed.tally.waiting.get(Wait.SEND))
 
 
 def review_updates(plan: Plan, decisions: Decisions, holds: Holds) -> Review | None:
     """Return None if the incoming changes double no row, or that is approved."""
     observed, totals, incoming = plan.observed, decisions.totals, {each.id for each in plan.incoming}
-    if not totals.deleted_twice:
+    if not (totals.deleted_twice and totals.written):
         return None
     ranges = [
         {"writer": each.writer, "above": each.previous, "last": each.number, "applied": observed.cursors.get(each.writer, START)}
@@ -40,7 +40,7 @@ def review_updates(plan: Plan, decisions: Decisions, holds: Holds) -> Review | N
         for each in observed.listing.complete
         if each.may_have_updates
     ]
-    has_updates = may_have_updated(observed) and bool(totals.sent_rows or totals.wait_to_send)
+    has_updates = may_have_updated(observed, has_new_rows=bool(totals.sent_rows or totals.wait_to_send))
     doubled = row_checks.updated_twice(
         decisions.materialized().rows.node, updates=Relation.of(ranges, row_checks.UPDATES).node, has_unsent_updates=has_updates
     )

@@ -53,9 +53,8 @@ def write_to_review(plan: Plan) -> Write | None:
         return Write.REPLACEMENT
     if plan.situation is Situation.FIRST and observed.table:
         return Write.FIRST_PASS
-    is_declared = observed.request.is_keyless or any(each.is_keyless for each in observed.listing.complete)
-    is_routine_write = plan.situation is Situation.ROUTINE and plan.may_write
-    return Write.UPDATES if is_routine_write and not (plan.columns.key or is_declared) else None
+    merges_edits = plan.situation is Situation.ROUTINE or plan.situation.is_recovery
+    return Write.UPDATES if merges_edits and plan.may_write and observed.table and plan.lacks_key else None
 
 
 def standing_review(plan: Plan, holds: Holds) -> Review | None:
@@ -74,16 +73,24 @@ def standing_review(plan: Plan, holds: Holds) -> Review | None:
 def review(observed: Observation, write: Write, entries: Relation, subject: str, holds: Holds) -> Review | None:
     """Return None if a write has no `entries` to approve, or all are approved. Otherwise hold them, unless all are rejected.
 
-    `subject` is a phrase that describes them. A rejection that replaces the other sites' tables waits for a call that may send.
+    `subject` is a phrase that describes them. A rejection that this pass cannot carry out stays pending.
     """
-    holds = write.among(holds)
+    can_reject, holds = _can_reject(observed, write, holds), write.among(holds)
     verdict = verdicts.on_all(observed.lookup.evaluator, entries, holds)
     if entries.is_empty or verdict is Command.APPROVE:
         return None
-    if verdict is Command.REJECT and (observed.request.options.sends or write is Write.FIRST_PASS):
+    if verdict is Command.REJECT and can_reject:
         return Review(write, None)
     holds.replace(entries, basis=_basis(observed), subject=subject, effects=write.value)
     return Review(write, _notice(observed, write, subject, entries.estimated_rows))
+
+
+def _can_reject(observed: Observation, write: Write, holds: Holds) -> bool:
+    """Return whether a pass may carry out a rejection. One that replaces the other sites' tables sends all of this one."""
+    options = observed.request.options
+    if write is Write.UPDATES:  # it must not send the deletions that are held or postponed here
+        return options.sends and options.delete and not (Wait.SEND in holds.current or observed.is_repaired)
+    return options.sends or write is Write.FIRST_PASS
 
 
 def _notice(observed: Observation, write: Write, subject: str, entries: int) -> Notice:

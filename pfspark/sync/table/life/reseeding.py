@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from pfspark.errors import UsageError
+from pfspark.errors import RefusedError, UsageError
 from pfspark.rules import row_checks, row_decisions
 from pfspark.rules.row_decisions import Wait
 from pfspark.sync.table.change_sets import generations
@@ -203,12 +203,19 @@ def _start_generation(observed: Observation) -> Observation:
     """Return the observation for a pass that reseeds, as if its new generation already existed. Nothing is sent yet.
 
     A full reseed sets the state aside, so that every row is sent. One that sends only the difference keeps the records, and
-    compares all rows with them. Raise UsageError if the table does not exist.
+    compares all rows with them. Raise UsageError if the table does not exist, and RefusedError if it is damaged.
     """
     state, generation = observed.state, next_generation(observed)
     if observed.table is None:
         raise UsageError(
             f"Table {observed.request.name.shown} does not exist. Nothing was changed. Create it with the rows to send."
+        )
+    if state and observed.is_repaired and observed.request.options.reseed:
+        commands = observed.request.commands
+        raise RefusedError(
+            f"Table {observed.request.name.shown} was not reseeded, because it has lost rows that the other sites still have. "
+            f"Nothing was changed. To give these up, replicate it as usual and approve their deletion first. To discard this "
+            f"table's rows, and take the replicated ones, {commands.repeat('--refill')}."
         )
     if observed.rebuild:
         generation = generation.model_copy(update={"micros": observed.rebuild.micros})

@@ -149,6 +149,12 @@ class Plan:
         return any(each.is_mixed for each in manifests) or any(len(each) < len(self.columns.schema) for each in schemas)
 
     @property
+    def lacks_key(self) -> bool:
+        """Whether the table has no key only because it was given none, so that its rows may not be meant to repeat."""
+        is_declared = self.observed.request.is_keyless or any(each.is_keyless for each in self.observed.listing.complete)
+        return not (self.columns.key or is_declared)
+
+    @property
     def new_keys(self) -> NewKeys:
         """The source of generated keys for the rows that users have inserted into a table without a key."""
         return NewKeys(self.writer.label, self.writer.number)

@@ -1,0 +1,48 @@
+"""Find the new tables that the user has meant to exclude, although no pattern matches their names. Sending cannot be undone."""
+
+from __future__ import annotations
+
+import glob
+import logging
+from collections.abc import Collection, Iterable, Mapping
+from difflib import get_close_matches
+
+from pfspark.errors import PfsparkError
+from pfspark.query.syncs.call_limits import matches
+from pfspark.sync.replicate.request import SchemaRequest
+from pfspark.sync.table.delta.user_table import open_table
+from pfspark.sync.table.table_sync import reporting_failures
+
+logger = logging.getLogger(__name__)
+
+SIMILARITY = 0.8
+"""The least similarity of an excluded name to one that it may be a misspelling of. `salarys` and `salaries` reach it."""
+
+
+def misspelled_exclusions(patterns: Iterable[str], new: Collection[str], known: Collection[str]) -> dict[str, str]:
+    """Return each `new` name that resembles an excluded one which no `known` name matches, with that pattern.
+
+    >>> misspelled_exclusions(["salarys", "hr,pay/", "tmp_*", "t"], ["salaries", "pay", "tmp", "t2"], ["t"])
+    {'salaries': 'salarys', 'pay': 'hr,pay/'}
+    """
+    exact = (each for each in patterns if not glob.has_magic(each) and not any(matches(name, each) for name in known))
+    meant = ((each, part.strip(" /").rpartition("/")[2]) for each in exact for part in each.split(","))
+    return {name: pattern for pattern, part in meant for name in get_close_matches(part, new, 1, SIMILARITY)}
+
+
+def ids_of_excluded(request: SchemaRequest, local: Mapping[str, str]) -> dict[str, str]:
+    """Return the Delta ID of each table that is excluded by its exact name, by which it is known after a rename.
+
+    `local` maps the lower-case names of the local tables to their spelling. A pattern such as `tmp_*` names tables that are meant
+    to replicate under another name.
+    """
+    ids: dict[str, str] = {}
+    for name in (each for each in local if glob.escape(each) in request.permissions.limits.exclude):
+        try:
+            with reporting_failures(f"Table {request.schema.show(name)} cannot be read"):
+                table = open_table(request.site.tables.spark, request.schema.table(local[name]))
+        except PfsparkError as error:  # that may be why it is excluded
+            logger.info("The excluded table %s is known only by its name: %s", name, error)
+        else:
+            ids |= {name: table.detail.id} if table else {}
+    return ids

@@ -1,0 +1,73 @@
+"""Tell the rows that a table has lost with its files from those that users have deleted. Only the latter are sent unasked."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from pfspark.rules import row_checks, row_instances
+from pfspark.rules.row_decisions import ROWS, Situation
+from pfspark.rules.row_instances import HASHES
+from pfspark.rules.row_totals import Totals
+from pfspark.spark.data.conversion import struct
+from pfspark.spark.data.relation import Relation
+from pfspark.sync.table.comparing.decisions import Decisions
+from pfspark.sync.table.delta.fallbacks import try_read
+from pfspark.sync.table.life.observation import Observation
+from pfspark.sync.table.planning.plan import Plan
+from pfspark.sync.table.rows.sizing import lazy
+
+NO_KEYS = Relation.empty(struct("key string"))
+
+
+class Damage(NamedTuple):
+    """A loss of rows that has been neither sent nor undone.
+
+    Attributes:
+        is_new: Whether some have gone since the last pass.
+        repaired_at: The version in which a repair has removed the last of these, if one has.
+    """
+
+    is_new: bool
+    repaired_at: int | None = None
+
+
+def find_damage(plan: Plan, totals: Totals) -> Damage | None:
+    """Return the damage of a table whose decisions have these totals, or None if it has none.
+
+    Rows are lost after a repair, and if more have gone than the commits have removed. An OPTIMIZE that ignores missing files
+    does that.
+    """
+    observed = plan.observed
+    if repairs := [each.commit.version for each in observed.user_commits if each.is_repair]:
+        return Damage(is_new=True, repaired_at=max(repairs))
+    removed = _removed_at_most(observed) if plan.situation is Situation.ROUTINE else None
+    if removed is not None and totals.new_deletions > removed:
+        return Damage(is_new=True)
+    return Damage(is_new=False) if observed.is_repaired else None
+
+
+def _removed_at_most(observed: Observation) -> int | None:
+    """Return how many rows the users' commits since the last pass can have removed, or None if they do not say."""
+    commits = [each for each in observed.user_commits if not each.only_adds_rows]
+    # Some writers count no rows for a statement that removes whole files.
+    are_counted = all(each.operation in ("DELETE", "UPDATE", "MERGE") and each.changed_rows for each in commits)
+    return sum(each.changed_rows or 0 for each in commits) if are_counted and observed.shows_all_edits else None
+
+
+def deleted_since(damage: Damage, decisions: Decisions) -> Relation:
+    """Return the keys that users have certainly deleted after the damage. The decisions must be materialized."""
+    table, key, evaluator = decisions.subject.table, decisions.subject.key, decisions.evaluator
+    deleted = row_checks.new_deletions(decisions.rows.node)
+    if not damage.is_new:
+        return evaluator.run(deleted)
+    if table is None or (version := damage.repaired_at) is None:
+        return NO_KEYS
+
+    def read() -> Relation:
+        if key:
+            repaired = lazy(table.hashed_rows(key, version), ROWS, table.estimated_rows)
+            return evaluator.run(row_checks.with_key_in(deleted, rows=repaired.node))
+        repaired, present = (lazy(table.hashes(each), HASHES, table.estimated_rows) for each in (version, None))
+        return evaluator.run(row_checks.with_hash_in(deleted, rows=row_instances.added_rows(repaired.node, before=present.node)))
+
+    return try_read(read, f"Holding all deletions of {table.name.shown}, because version {version} cannot be read") or NO_KEYS
