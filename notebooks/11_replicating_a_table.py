@@ -154,16 +154,23 @@ backfill_steps
 
 # COMMAND ----------
 # MAGIC %md
-# MAGIC ## List the conflict
+# MAGIC ## Settle the conflict
 # MAGIC
 # MAGIC The new shelf and the deleted lamp merge. For the desk, the later commit wins at both sites. The other version is listed until
-# MAGIC somebody changes that row again.
+# MAGIC somebody changes that row again, or keeps one of the two versions.
 
 # COMMAND ----------
 
 merged = prices()
 conflicts = lakes["redmond"].row_conflicts("redmond", "/sales/products").toPandas()
 conflicts
+
+# COMMAND ----------
+
+lakes["redmond"].settle_conflicts("products", keep="winner")
+replicate("redmond", "paris")
+unsettled = lakes["paris"].table_conflicts("products").count()
+unsettled
 
 # COMMAND ----------
 # MAGIC %md

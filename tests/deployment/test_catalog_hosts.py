@@ -49,6 +49,10 @@ def test_tables_and_conflicts_are_listed_by_name(seen):
     assert seen["conflicts"] == [[0, "eu", "eu"]]
 
 
+def test_loser_is_shown_beside_the_winner_and_kept(seen):
+    assert seen["settled"] == [["eu", "us", ["v"]], 1, {"products": {"rows_written": 1}}]
+
+
 def test_wait_reads_the_other_lake_as_a_share(seen):
     """At first, the other site excludes `events` and lacks an update of `products`."""
     assert seen["lacking"] == [["eu", False, False], ["eu", False, True]]

@@ -205,7 +205,7 @@ def test_directory_sync_pulls_and_pushes(directory_sync):
 def test_table_is_copied_and_its_conflict_is_listed(table_sync):
     first, created, updated, merged, idle = table_sync.counts
     assert (first, created, updated) == ({"pulled": 3}, {"pushed": 3}, {"pulled": 2, "known": 1})
-    assert (merged, idle, table_sync.idle_commits) == ({"pulled": 1, "pushed": 1, "known": 1}, {"known": 3}, 0)
+    assert (merged, idle, table_sync.idle_commits) == ({"pulled": 1, "pushed": 1, "known": 1, "conflicts": 1}, {"known": 3}, 0)
     assert table_sync.rows == [(0, "source", "[1]"), (1, "copy", "[1]"), (2, "old", "[1]")]
     assert table_sync.conflicts == [(1, "source", "PFS1")]
 

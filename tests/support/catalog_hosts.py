@@ -83,4 +83,6 @@ overview["lacking"] = [[each["site"], each["arrived"], each["lag_s"] is not None
 replicate("eu")
 with shared(spark, f"{prefix}_eu"):
     overview["arrived"] = [[each["arrived"], each["conflicts"]] for each in lakes["us"].wait_for_tables(at_most=timedelta(0))]
+pairs = lakes["us"].table_conflicts("products", winners=True).select("v", "_winner.v", "_differs").collect()
+overview["settled"] = [*pairs, lakes["us"].settle_conflicts("products", "loser", "id = 0"), replicate("us", tables="products")]
 print(json.dumps({"counts": counts, "rows": copied, "results": results, "events": events, "queries": queries, **overview}))

@@ -28,7 +28,7 @@ tables = [f"{prefix}_eu_data.{name}" for name in ("keyed", "log")]
 for table in tables:
     rows = "SELECT id, sha2(string(id), 256) AS v FROM range(0, 100000, 1, 4)"
     spark.sql(f"CREATE TABLE {table} USING delta TBLPROPERTIES (delta.enableChangeDataFeed = true) AS {rows}")
-results = replicate()
+results = replicate(erase_within=False)  # the batches of `log` then have bounds
 for table in tables:
     spark.sql(f"UPDATE {table} SET v = 'new' WHERE id = 60000")
 results += replicate()

@@ -15,9 +15,10 @@ import pytest
 from deltalake import DeltaTable
 
 from pfspark import Lake
+from pfspark.lake.syncs import Syncs
 from pfspark.model.constants import ROW_BATCH
 from pfspark.sync.table.delta import table_writes
-from tests.support.syncs import Killed, lake_with_stores
+from tests.support.syncs import Killed, held, lake_with_stores
 from tests.support.templates import built_once
 
 FOLDER = "/Shared"
@@ -39,9 +40,9 @@ class Copy:
         self.spark.sql(f"{verb} TABLE {self.name} USING delta {f'TBLPROPERTIES ({pairs})' if pairs else ''} AS {query}")
         return self
 
-    def in_new_folder(self, name: str, stores: str) -> list[Copy]:
+    def in_new_folder(self, name: str, stores: str, **properties) -> list[Copy]:
         """Return a table for each store in another folder of this lake. None exists yet."""
-        self.lake.folder_create(stores[0], f"/{name}", [*stores])
+        self.lake.folder_create(stores[0], f"/{name}", [*stores], **properties)
         return [Copy(self.lake, store, self.path.with_name(f"{name}_{store}"), f"/{name}") for store in stores]
 
     def detail(self):
@@ -67,6 +68,12 @@ class Copy:
         counts = self.sync(**options)
         self.lake.run(flush=True)
         return counts
+
+    def merge(self, **options) -> dict[str, int]:
+        """Make a first pass, which must be held. Approve it, and `send`."""
+        assert self.sync(**options) == {"unkept": 1} and "its first pass" in self.notices[0]
+        Syncs(self.lake).approve(held(self.lake, self.store)[0])
+        return self.send(**options)
 
     @property
     def version(self) -> int:

@@ -37,7 +37,7 @@ def test_added_and_widened_columns_arrive_and_a_dropped_one_is_refused(pair, tmp
     assert a.send() == {"pulled": 2, "known": 9}
     assert b.send() == {"pulled": 1, "known": 9, "unkept": 2}
     b.sql(*b.notices[0].partition("run `")[2].removesuffix("`").split("; "))
-    assert (b.sync(), a.sync()) == ({"pushed": 2, "known": 9}, {"pushed": 1, "known": 10})
+    assert (b.sync(), a.sync()) == ({"pushed": 2, "known": 9, "conflicts": 1}, {"pushed": 1, "known": 10, "conflicts": 1})
     assert a.rows("id", "v", "price") == b.rows() and {(1, "b", 5), (2**40, "wide", 7), (2, "old", None)} < {*b.rows()}
 
     b.sql(MAPPING, "ALTER TABLE $t DROP COLUMN price")

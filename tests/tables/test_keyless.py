@@ -73,7 +73,7 @@ def test_first_pass_pairs_equal_rows_also_in_a_large_table(low_thresholds, logs)
     a.sql("DELETE FROM $t WHERE v = 'c'")
     a.send()
     b.create(rows("aabbcxx"))
-    assert b.send() == {"pulled": 4, "pushed": 1, "expunged": 1, "known": 3}
+    assert b.merge() == {"pulled": 4, "pushed": 1, "expunged": 1, "known": 3, "conflicts": 1}
     a.sync(), c.sync()
     assert (values(a, b, c), b.conflicts("v")) == ("aaabbxx", [("c", "B", False)])
     with pytest.raises(RefusedError, match=r"is replicated with no key, not \(v\)"):

@@ -41,16 +41,16 @@ def stored_records(copy):
     return copy.lake.sql("SELECT * FROM table_records WHERE key IS NOT NULL AND state IS NULL").count()
 
 
-def first_copy(copies, key, rows=ROWS):
-    a, b = copies[0].in_new_folder("large", "AB")
+def first_copy(copies, key, rows=ROWS, **properties):
+    a, b = copies[0].in_new_folder("large", "AB", **properties)
     assert (a.create(rows).send(key=key), b.sync(), stored_records(a)) == ({"pulled": 80}, {"pushed": 80}, 0)
     return a, b
 
 
 @pytest.mark.integration
 def test_deletion_without_a_key_reads_few_batches_and_maintenance_keeps_a_base(copies, decoded, monkeypatch):
-    """The two equal rows get a batch of their own, beside that of their file."""
-    a, b = first_copy(copies, False, ROWS.replace("int(id) - 40", "int(IF(id = 15, 14, id))"))
+    """The two equal rows get a batch of their own, beside that of their file. They have bounds only without erasure."""
+    a, b = first_copy(copies, False, ROWS.replace("int(id) - 40", "int(IF(id = 15, 14, id))"), erase_within="none")
     monkeypatch.setattr(inputs, "read_multiset", lambda *_: pytest.fail("The pass has compared all rows."))
     a.sql("INSERT INTO $t VALUES (14, DATE'2026-01-02', 'old')", "UPDATE $t SET v = 'new' WHERE id = 14")
     assert (a.send(), b.sync()) == ({"pulled": 3, "deleted": 2, "known": 78}, {"pushed": 3, "expunged": 2, "known": 78})
@@ -104,8 +104,8 @@ def test_keys_of_a_base_conflict_move_and_get_records_once_it_is_replaced(copies
     a.sql("UPDATE $t SET v = 'a' WHERE id = -35", "INSERT INTO $t VALUES (99, NULL, 'a')"), a.send()
     b.sql("UPDATE $t SET v = 'b' WHERE id = -35", "DELETE FROM $t WHERE id = 39")
     assert (b.send(), a.sync()) == (
-        {"pulled": 1, "deleted": 1, "pushed": 1, "known": 78},
-        {"pushed": 1, "expunged": 1, "known": 79},
+        {"pulled": 1, "deleted": 1, "pushed": 1, "known": 78, "conflicts": 1},
+        {"pushed": 1, "expunged": 1, "known": 79, "conflicts": 1},
     )
     assert (decoded, a.conflicts(), a.rows()) == ([1, 2, 2], [(-35, "a", "A", False)], b.rows())
     b = Copy(b.lake, "B", b.path.rename(tmp_path / "moved"), b.folder)
@@ -172,9 +172,10 @@ def test_random_keys_get_records_at_their_first_change(copies, decoded, low_thre
 
 
 @pytest.mark.exhaustive
-def test_sites_delete_equal_rows_and_rows_with_nulls_once(copies, decoded):
+@pytest.mark.parametrize("erase_within", ["60d", "none"])
+def test_sites_delete_equal_rows_and_rows_with_nulls_once(copies, decoded, erase_within):
     """The second change of B is sent with a deletion that A has made too, and after an append of an equal row."""
-    a, b = first_copy(copies, False, ROWS.replace("int(id) - 40", "nullif(int(id DIV 2), 3)"))
+    a, b = first_copy(copies, False, ROWS.replace("int(id) - 40", "nullif(int(id DIV 2), 3)"), erase_within=erase_within)
     a.sql("DELETE FROM $t WHERE id IS NULL OR id = 39", "INSERT INTO $t VALUES (20, DATE'2026-01-05', 'old')"), a.send()
     b.sql("DELETE FROM $t WHERE id IN (20, 39)", "INSERT INTO $t VALUES (NULL, DATE'2026-01-01', 'old')")
     assert b.send() == {"pulled": 1, "deleted": 4, "pushed": 1, "expunged": 2, "known": 74}

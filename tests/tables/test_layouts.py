@@ -51,7 +51,10 @@ def test_conflict_in_an_append_only_table_blocks_no_other_row(pair):
         each.sql("ALTER TABLE $t SET TBLPROPERTIES (delta.appendOnly = true)", f"INSERT INTO $t VALUES (10, '{each.store}')")
     a.sql("INSERT INTO $t VALUES (11, 'A')")
     a.send()
-    assert b.sync() == {"pulled": 1, "pushed": 1, "known": 10, "unkept": 1} and "append-only: id '10'" in b.notices[0]
+    assert (
+        b.sync() == {"pulled": 1, "pushed": 1, "known": 10, "unkept": 1, "conflicts": 1}
+        and "append-only: id '10'" in b.notices[0]
+    )
     b.sql("ALTER TABLE $t SET TBLPROPERTIES (delta.appendOnly = false)")
     assert b.sync() == {"pushed": 1, "known": 11} and b.values() == a.values()
 

@@ -53,9 +53,12 @@ def test_large_tables_are_verified_after_each_event_of_their_life(hosts, spark):
     call(eu), call(us)
     check(eu, f"SELECT id, IF(id < 50, 'new', 'old') AS v FROM {IDS}")
 
-    # A conflict. Without a key, both results stay.
+    # A conflict. Without a key, both results stay once each site has approved that.
     edit(us, "UPDATE $t SET v = 'us' WHERE id = 99"), call(us)
-    edit(eu, "UPDATE $t SET v = 'eu' WHERE id = 99"), call(eu), call(us)
+    edit(eu, "UPDATE $t SET v = 'eu' WHERE id = 99")
+    for site in eu, us:
+        assert site.replicate()["keyed"]["conflicts"] == 1 and site.held() == {"keyless": ["id=99, v=old"]}
+        site.decide(keyless="approve"), call(site, tables="keyless")
     rows = f"SELECT id, CASE WHEN id < 50 THEN 'new' WHEN id = 99 THEN 'eu' ELSE 'old' END AS v FROM {IDS}"
     both = f"{rows} UNION ALL SELECT 99L, 'us'"
     check(us, rows, both)

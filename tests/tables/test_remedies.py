@@ -42,10 +42,10 @@ def test_user_sees_the_tables_a_conflict_and_a_held_rebuild_and_pastes_the_remed
     eu.replicate(keys={"products": "idd"}, direction="send")
     mend(eu, "products", "no key column 'idd'")
     us.replicate(direction="receive")
-    us["products"].sql("UPDATE $t SET v = 'us' WHERE id = 0"), us.replicate()
+    us["products"].sql("UPDATE $t SET v = 'us' WHERE id = 0"), us.replicate(direction="both")
     eu["products"].sql("UPDATE $t SET v = 'eu' WHERE id = 0", "DELETE FROM $t WHERE id = 3")
     eu.rebuild("nightly", numbered(0, 1), KEYED)
-    eu.replicate(**LIMIT)
+    eu.replicate(direction="both", **LIMIT)
     assert warnings(caplog) == []
 
     lake = "--lake", eu.lake.where
@@ -158,7 +158,7 @@ def test_held_changes_and_drops(hosts, mend, paste, caplog):
 @pytest.mark.exhaustive
 def test_tables_that_get_no_pass(hosts, mend, paste, caplog, tmp_path):
     eu, us = hosts
-    eu["first"].create(letters("a")), us["first"].create(letters("b")), eu["other"].create("SELECT 1 AS id, 1 AS a", KEYED)
+    eu["first"].create(letters("a")), us["first"].create(letters("a")), eu["other"].create("SELECT 1 AS id, 1 AS a", KEYED)
     us["other"].create("SELECT 1 AS id, 2 AS b", KEYED), eu["Twice"].create(letters("a")), eu["twice"].create(letters("a"))
     eu["declared"].create(letters("a"), FEED | {"pfspark.key": "number"}), (eu.path / "notes").mkdir()
     eu.replicate(keys={"first": "missing", "absent": "id"}, exclude="tmp_*")

@@ -93,6 +93,9 @@ def test_sites_that_start_at_once_pair_their_rows_and_verify_finds_a_hidden_chan
     with eu.sites.unreachable("eu"):
         us.replicate()
     settle(us, eu)
+    [joining] = (each for each in hosts if each.held())
+    assert "would overwrite 0 rows here, remove 0, add 1, and send 1" in joining.problems["log"]
+    joining.decide(log="approve"), settle(us, eu)
     assert eu.contents() == us.contents() == {"log": [("eu",), ("same",), ("same",), ("us",)]}
     assert eu["log"].conflicts("v") == [] and us.status().keys() == {"sales", "log"}
 
@@ -173,7 +176,7 @@ def test_site_waits_for_the_first_rows_and_a_rebuilt_lake_takes_no_table_back(sp
         eu.drop("Dropped")
         assert eu.replicate() == {"log": {"rows_sent": 1}} and "was dropped" in eu.problems["dropped"]
         Syncs(eu.lake).approve(held(eu.lake, "eu")[0])
-        eu.replicate(), us.replicate()
+        eu.replicate(), us.replicate(direction="both")
         assert eu.contents() == us.contents() == {"log": [("same",)], "nightly": [("monday",)]}
 
         eu.sites.destroy("eu"), eu.sites.init("eu", rejoin=True)

@@ -34,8 +34,8 @@ def test_edits_at_two_sites_merge_and_conflicts_are_listed(pair, tmp_path):
         "3 rows with a key that is null or not unique: a null key; id '9' (2 rows). The other rows replicate."
     )
     version = b.version
-    assert b.send() == {"pulled": 3, "deleted": 2, "pushed": 3, "known": 4}
-    assert a.sync() == {"pushed": 2, "expunged": 1, "known": 7, "unkept": 3}
+    assert b.send() == {"pulled": 3, "deleted": 2, "pushed": 3, "known": 4, "conflicts": 2}
+    assert a.sync() == {"pushed": 2, "expunged": 1, "known": 7, "unkept": 3, "conflicts": 2}
     expected = OLD | {0: "a", 1: "b", 2: "a", 3: "same", 5: "b", 10: "a"}
     del expected[4]
     assert (b.values(), b.version) == (expected, version + 1)
@@ -64,9 +64,9 @@ def test_mass_deletion_is_held_and_a_replaced_table_needs_a_reset(pair):
     with pytest.raises(RefusedError, match=r"dropped and created again.*--reset"):
         b.sync()
     assert problems(a.lake) == {"blocked": 1}  # no verdict on the held deletions could be carried out
-    assert b.send(reset=True) == {"known": 1, "pulled": 3, "pushed": 2, "unkept": 1}
+    assert b.send(reset=True) == {"known": 1, "pulled": 3, "pushed": 2, "unkept": 1, "conflicts": 2}
     assert b.values() == {0: "old", 1: "old", 2: "old", 5: "old", 20: "own"}
-    assert (a.sync(), a.values()) == ({"known": 3, "pushed": 1}, {0: "old", 1: "old", 2: "old", 20: "own"})
+    assert (a.sync(), a.values()) == ({"known": 3, "pushed": 1, "conflicts": 2}, {0: "old", 1: "old", 2: "old", 20: "own"})
     assert a.conflicts() == [(1, "own", "B", False), (5, "old", "B", False)]
 
 
@@ -146,7 +146,7 @@ def test_old_copy_that_first_only_pushes_brings_nothing_back(copies, pair):
     a, _, c = copies
     a.sql("DELETE FROM $t WHERE id = 0", "UPDATE $t SET v = 'new' WHERE id = 1")
     a.send()
-    c.create("SELECT int(id), 'old' AS v FROM range(0, 5, 1, 1)").sync(direction="push")
+    c.create("SELECT int(id), 'old' AS v FROM range(0, 5, 1, 1)").merge(direction="push")
     c.send(), a.sync()
     assert a.values() == c.values() == {key: "old" for key in range(2, 10)} | {1: "new"}
     assert a.conflicts() == [(0, "old", "C", False), (1, "old", "C", False)]
@@ -224,7 +224,7 @@ def test_compaction_changes_nothing_for_sites_that_are_current_away_or_new(copie
     assert a.values() == b.values() == c.values() == dict.fromkeys(range(1, 10), "a1") | {20: "a", 21: "a"}
     assert c.conflicts() == [(1, "b", "B", False)]
     a.lake.maintain()
-    assert failed_checks(a.lake) == set() and a.sync() == {"known": 11}
+    assert failed_checks(a.lake) == set() and a.sync() == {"known": 11, "conflicts": 1}
 
 
 @pytest.mark.exhaustive

@@ -58,7 +58,7 @@ def test_site_that_never_deletes_sends_only_rebuilds_that_double_nothing(hosts, 
     assert us["keyed"].values() == {0: "old", 1: "old", 2: "new", 3: "new"}
     assert (eu.problems.keys(), us.problems.keys()) == ({"both", "widened"}, {"both"})
     eu.lake.close(), mend(eu, "widened", "a call that sends no deletions cannot send that")
-    assert us.replicate(tables="widened") and us["widened"].rows() == eu["widened"].rows()
+    assert us.replicate(tables="widened", delete=True) and us["widened"].rows() == eu["widened"].rows()
 
 
 def test_held_rebuild_outlasts_the_log(hosts, spark):

@@ -138,10 +138,13 @@ def test_first_copies_of_an_earlier_release_take_edits_of_both_sites(spark, tmp_
         us.sql("UPDATE $s.orders SET v = 'wins' WHERE id IN (1, 3)", "UPDATE $s.visits SET v = 'new' WHERE id = 2")
         assert eu.replicate(**large) == {"orders": {"rows_sent": 1, "deletions_sent": 1}, "visits": {"deletions_sent": 100}}
         assert us.replicate(**large) == {
-            "orders": {"rows_sent": 2, "rows_removed": 1},
+            "orders": {"rows_sent": 2, "rows_removed": 1, "conflicts": 1},
             "visits": {"rows_sent": 100, "deletions_sent": 100, "rows_removed": 100},
         }
-        assert eu.replicate(**large) == {"orders": {"rows_written": 2}, "visits": {"rows_written": 100, "rows_removed": 100}}
+        assert eu.replicate(**large) == {
+            "orders": {"rows_written": 2, "conflicts": 1},
+            "visits": {"rows_written": 100, "rows_removed": 100},
+        }
         for site in eu, us:
             counts = [dict(spark.table(f"{site.name}.{each}").groupBy("v").count().collect()) for each in large["tables"]]
             assert counts == [{LONG_VALUE: LARGE - 3, "wins": 2}, {LONG_VALUE: LARGE - 200, "new": 100, "unconfirmed": 1}]

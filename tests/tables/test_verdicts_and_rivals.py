@@ -138,6 +138,7 @@ def test_refill_does_not_make_a_table_a_copy(hosts):
     eu.replicate(), us.replicate(tables="late", refill=True)
     assert "it was not refilled" in us.problems["late"]
     settle(eu, us)
+    us.decide(early="approve", late="approve"), settle(us, eu)
     assert [text_of(site[name]) for site in hosts for name in ("early", "late")] == ["esu"] * 4
 
 

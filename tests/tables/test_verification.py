@@ -130,7 +130,7 @@ def test_verification_and_refill_run_beside_a_watch_and_a_difference_stays_a_pro
 def test_contested_keys_of_a_large_change_set_get_their_winners(low_thresholds, copies):
     """A's first copy wins for key 0, because B joins with it. For key 1, A's losing version supplies a column that B lacked."""
     a, b, _ = copies
-    a.send(key="id"), b.create("VALUES (0, 'b'), (10, 'b') AS rows(id, v)").send(), a.sync()
+    a.send(key="id"), b.create("VALUES (0, 'b'), (10, 'b') AS rows(id, v)").merge(), a.sync()
     assert a.sync(verify=True) == b.sync(verify=True) == {"known": 11} and len(a.conflicts()) == 1
     a.sql("ALTER TABLE $t ADD COLUMN n INT", "UPDATE $t SET n = 5 WHERE id = 1", "DELETE FROM $t WHERE id = 2"), a.send()
     b.sql("UPDATE $t SET v = 'b' WHERE id = 1"), b.send(), a.sync()
