@@ -30,11 +30,13 @@ _DAMAGE = re.compile(
 """The causes of a failed read that show a missing or corrupt file, unless `_INACCESSIBLE` matches too."""
 _DECODER_FAILURE = re.compile(r"Caused by: java\.lang\.\w+Exception.*\n\s+at [\w.]*\.parquet\.")
 """Corrupt pages can make the Parquet reader fail with any runtime exception."""
-_INACCESSIBLE = re.compile(
-    r"Permission denied|Operation not permitted|Input/output error|Stale file handle|Transport endpoint|Host is down|"
-    r"Too many open files|[Tt]imed out|Connection (?:reset|refused)|Premature end|Expired ?Token|[Tt]oken (?:has|is) expired|"
-    r"Access ?Denied|Forbidden|Unauthorized|(?:Timeout|Socket|Connect|UnknownHost|SSL\w*|Http\w*|AccessControl)Exception"
+_DENIED = re.compile(r"Permission denied|Operation not permitted|Access ?Denied|Forbidden|Unauthorized|AccessControlException")
+_INTERRUPTED = re.compile(
+    r"Input/output error|Stale file handle|Transport endpoint|Host is down|Too many open files|[Tt]imed out|"
+    r"Connection (?:reset|refused)|Premature end|Expired ?Token|[Tt]oken (?:has|is) expired|"
+    r"(?:Timeout|Socket|Connect|UnknownHost|SSL\w*|Http\w*)Exception"
 )
+_INACCESSIBLE = re.compile(f"{_DENIED.pattern}|{_INTERRUPTED.pattern}")
 """The causes that say nothing about the file. Java reports several of them as a `FileNotFoundException`."""
 _CONNECTORS = {
     "hadoop-aws": r"s3[an]?", "hadoop-azure": r"abfss?|wasbs?|azurebfs|azure", "gcs-connector": r"gs|gcs",
@@ -137,6 +139,12 @@ def _without_names(text: str) -> str:
 def is_inaccessible(error: BaseException) -> bool:
     """Return whether a read failed because of a timeout, credentials, permissions or the network."""
     return _INACCESSIBLE.search(_without_names(error_text(error))) is not None
+
+
+def is_temporary(error: BaseException) -> bool:
+    """Return whether a read failed because of a timeout, expired credentials or the network, and may succeed if repeated."""
+    text = _without_names(error_text(error))
+    return _INTERRUPTED.search(text) is not None and _DENIED.search(text) is None
 
 
 def is_process_failure(error: BaseException) -> bool:

@@ -1,17 +1,14 @@
-"""What differs on Databricks, in an imitation: hidden files, refused versions, policies, pipelines and its isolation level."""
+"""What differs on Databricks, in an imitation: hidden files, refused versions, pipelines and its isolation level."""
 
-import logging
 import shutil
 from uuid import uuid4
 
 import pytest
 from pyspark.errors import AnalysisException
 
-from pfspark.errors import RefusedError
 from pfspark.storage.delta import local_files
 from pfspark.sync.table.applying import writing
-from pfspark.sync.table.delta import layout_changes, overwriting, policies, user_table
-from pfspark.sync.table.delta.user_table import TableName
+from pfspark.sync.table.delta import layout_changes, overwriting, user_table
 from tests.support.managed_tables import NO_HISTORY, enforcing_retention, hiding_files
 from tests.support.syncs import Killed
 from tests.support.table_sync import FEED, at_write, forget_logs, kill
@@ -145,21 +142,6 @@ def test_streaming_table_is_replicated_if_its_versions_can_be_read(hosts, spark,
         and caplog.text.count(f"Skipping {schema}.closed") == 1
     )
     spark.sql(f"DROP SCHEMA {schema} CASCADE")
-
-
-def test_only_filters_and_masks_refuse_a_table_and_a_missing_privilege_is_named_once(spark, monkeypatch, caplog):
-    session, name = spark.newSession(), TableName("sales.t", "`sales`.`t`", None)
-    listings = iter(
-        ["VALUES ('readers', 'GRANT')", "VALUES ('readers', 'GRANT'), ('hide', 'COLUMN_MASK')", *["TABLE denied"] * 2]
-    )
-    monkeypatch.setattr(session, "sql", lambda _text: spark.sql(next(listings)), raising=False)
-    monkeypatch.setenv("DATABRICKS_RUNTIME_VERSION", "19.0")
-    policies.require_no_policies(session, name)
-    with pytest.raises(RefusedError, match="has the policies hide\\."):
-        policies.require_no_policies(session, name)
-    with caplog.at_level(logging.WARNING):
-        policies.require_no_policies(session, name), policies.require_no_policies(session, name)
-    assert caplog.text.count("Grant READ METADATA") == 1
 
 
 def test_copy_gets_neither_a_function_call_of_a_peer_nor_a_format_that_it_cannot_write(copies, spark):

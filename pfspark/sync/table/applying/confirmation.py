@@ -20,7 +20,7 @@ from pfspark.spark.data.conversion import struct
 from pfspark.spark.data.relation import Relation
 from pfspark.spark.graph.dag import rule
 from pfspark.spark.runtime.quiet_logging import suppress_error_logs
-from pfspark.storage.failures import SPARK_ERRORS, is_process_failure, short_cause
+from pfspark.storage.failures import SPARK_ERRORS, is_inaccessible, is_process_failure, short_cause
 from pfspark.sync.table.applying.write_check import is_as_intended
 from pfspark.sync.table.delta.fallbacks import try_read
 from pfspark.sync.table.delta.history import Commit, LoggedCommit
@@ -94,7 +94,7 @@ def _altered_records(
 ) -> Relation | None:
     """Return corrected records for the rows that the write has stored with other values than intended.
 
-    Return None if there are no such rows, or if the written version can no longer be read, which is logged. A check of the commit
+    Return None if there are no such rows, or if the written version is gone for good, which is logged. A check of the commit
     against the intended checksums usually settles this. Otherwise all rows of the table are compared.
 
     The version before the write may be unreadable even if the written one is not. It is as old as the table's previous commit,
@@ -112,7 +112,7 @@ def _altered_records(
         with suppress_error_logs():
             altered = altered or _compare_versions(table, records, intended, write, reads_earlier=False)
     except SPARK_ERRORS as error:
-        if is_process_failure(error) or write.commit.version == table.commit.version:
+        if is_process_failure(error) or is_inaccessible(error) or write.commit.version == table.commit.version:
             raise
         logger.warning(
             "Cannot check the last write to table %s: %s. The write stands. To compare its rows, %s.", table.name.shown,

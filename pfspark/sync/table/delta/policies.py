@@ -5,7 +5,6 @@ A filtered row would look like a deletion and a masked value like an edit, and t
 
 from __future__ import annotations
 
-import logging
 import re
 from weakref import WeakSet
 
@@ -13,19 +12,18 @@ from pyspark.errors import ParseException
 from pyspark.sql import SparkSession
 
 from pfspark.errors import RefusedError
-from pfspark.model.command_lines import run
 from pfspark.spark.runtime.quiet_logging import suppress_error_logs
-from pfspark.storage.failures import SPARK_ERRORS, is_process_failure, short_cause
+from pfspark.storage.failures import SPARK_ERRORS, error_text, is_process_failure, short_cause
 from pfspark.storage.session_checks import is_databricks
 from pfspark.sync.table.delta.user_table import TableName
 from pfspark.sync.table.remedies import UnresolvedError
 
-logger = logging.getLogger(__name__)
-
 _POLICY_CONDITION = re.compile(r"\[\w*(?:ROW_LEVEL_SECURITY|ROW_FILTER|COLUMN_MASK|ROW_COLUMN_ACCESS)[\w.]*\]")
 _WITHOUT_POLICIES: WeakSet[SparkSession] = WeakSet()
-"""The sessions whose Spark does not know the statement that lists policies."""
-_WARNED: WeakSet[SparkSession] = WeakSet()
+"""The sessions whose Spark does not know the statement that lists policies, or has no Unity Catalog."""
+_NO_UNITY_CATALOG = "[UC_NOT_ENABLED]"
+_LEGACY_CATALOG = "`hive_metastore`."
+"""Starts the SQL name of a table outside Unity Catalog, which can have no policy."""
 _GRANT = "GRANT"
 """The type of the policies that neither filter nor mask."""
 
@@ -41,8 +39,8 @@ def policy_refusal(subject: str, message: str) -> RefusedError | None:
 
 
 def require_no_policies(spark: SparkSession, name: TableName) -> None:
-    """Raise RefusedError if an attribute-based policy filters or masks a table. Only Databricks has these."""
-    if name.path is not None or spark in _WITHOUT_POLICIES or not is_databricks(spark):
+    """Raise RefusedError if an attribute-based policy filters or masks a table, or may do so. Only Unity Catalog has these."""
+    if name.path is not None or name.sql.startswith(_LEGACY_CATALOG) or spark in _WITHOUT_POLICIES or not is_databricks(spark):
         return
     try:
         with suppress_error_logs():
@@ -50,16 +48,15 @@ def require_no_policies(spark: SparkSession, name: TableName) -> None:
     except SPARK_ERRORS as error:
         if is_process_failure(error):
             raise
-        if isinstance(error, ParseException):
+        if isinstance(error, ParseException) or _NO_UNITY_CATALOG in error_text(error):
             _WITHOUT_POLICIES.add(spark)
-        level = logging.INFO if spark in _WITHOUT_POLICIES or spark in _WARNED else logging.WARNING
-        _WARNED.add(spark)
-        logger.log(
-            level, "Cannot check whether policies filter or mask %s: %s. Filtered rows would replicate as deletions. Grant READ "
-            "METADATA on the replicated tables to the user who runs the sync, or add --policy-exempt. For details, %s.",
-            name.shown, short_cause(error), run("docs", "table-sync"),
-        )  # fmt: skip
-        return
+            return
+        raise UnresolvedError(
+            f"Table {name.shown} may have policies that filter or mask it, and these cannot be listed: {short_cause(error)}. "
+            "Filtered rows would replicate as deletions. Nothing was changed. Grant READ METADATA on the table to the user who "
+            "runs pfspark, or add --policy-exempt if no policy applies to that user.",
+            lambda commands: f"When the cause is removed, {commands.retry()}",
+        ) from error
     refuse_policies(name, [str(policy) for policy, kind, *_ in listed if str(kind).upper() != _GRANT])
 
 
