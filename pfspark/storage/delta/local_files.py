@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import hashlib
 import logging
+import os
 from collections.abc import Iterable, Sequence
 from pathlib import Path
 
@@ -31,6 +32,12 @@ def commit_stamp(location: str, version: int) -> str:
     except OSError as error:
         logger.info("Cannot read version %d of %s without Spark: %r", version, location, error)
         return ""
+
+
+def visible_log(location: str) -> Path | None:
+    """Return the directory of a table's log, or None if this process cannot list it."""
+    directory = _directory(location)
+    return directory / LOG if directory and os.access(directory / LOG, os.R_OK | os.X_OK) else None
 
 
 def sync_commits(location: str, versions: Sequence[int]) -> None:

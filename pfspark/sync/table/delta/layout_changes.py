@@ -18,6 +18,7 @@ from pfspark.spark.runtime.quiet_logging import suppress_error_logs
 from pfspark.storage.delta.quoting import column, literal, table_properties
 from pfspark.storage.failures import SPARK_ERRORS, is_process_failure, short_cause
 from pfspark.sync.table.delta import schema_changes
+from pfspark.sync.table.delta.collisions import yielding_to_others
 from pfspark.sync.table.delta.layouts import CONSTRAINT_PREFIX, Layout, is_constraint, not_null_check, read_layout
 from pfspark.sync.table.delta.user_table import APPEND_ONLY, COLUMN_MAPPING, UserTable, read_table
 from pfspark.sync.table.delta.write_errors import TableChangedError, is_race
@@ -183,11 +184,15 @@ def make_changes(table: UserTable, changes: Sequence[LayoutChange]) -> list[Omis
     def statements(clauses: Sequence[str]) -> list[str]:
         return [f"ALTER TABLE {table.name.sql} {each}" for each in clauses]
 
+    def failure_of(clauses: Sequence[str]) -> str | None:
+        with yielding_to_others(table):
+            return first_failure(table.spark, *statements(clauses))
+
     omitted = []
     for each in changes:
-        if (cause := first_failure(table.spark, *statements(each.clauses))) is None:
+        if (cause := failure_of(each.clauses)) is None:
             continue
-        if each.fallback and first_failure(table.spark, *statements(each.fallback)) is None:
+        if each.fallback and failure_of(each.fallback) is None:
             omitted.append(Omission(each.part, f"{each.subject} (a CHECK constraint enforces it instead)", has_stand_in=True))
         else:
             remedy = schema_changes.manual_remedy(*statements(each.fallback or each.clauses))

@@ -16,6 +16,7 @@ from pfspark.model.command_lines import run_sql
 from pfspark.spark.runtime.quiet_logging import suppress_error_logs
 from pfspark.storage.delta.quoting import table_properties
 from pfspark.storage.failures import SPARK_ERRORS, error_text, is_process_failure, short_cause
+from pfspark.sync.table.delta.collisions import yielding_to_others
 from pfspark.sync.table.delta.user_table import CHANGE_FEED, COLUMN_MAPPING, UserTable
 from pfspark.sync.table.delta.write_errors import TableChangedError, is_race
 from pfspark.sync.table.rows import columns
@@ -89,7 +90,7 @@ def alter(table: UserTable, statements: Iterable[str], failure: str = "cannot ge
     """
     for statement in statements:
         try:
-            with suppress_error_logs():
+            with yielding_to_others(table), suppress_error_logs():
                 table.spark.sql(statement)
         except SPARK_ERRORS as error:
             if is_process_failure(error):

@@ -26,6 +26,7 @@ from pfspark.spark.scratch.checkpoint import rebound
 from pfspark.storage.delta.quoting import column, literal
 from pfspark.storage.failures import SPARK_ERRORS, error_text, is_write_conflict, short_cause
 from pfspark.sync.table.delta import constraints, nested_nulls, schema_changes
+from pfspark.sync.table.delta.collisions import yielding_to_others
 from pfspark.sync.table.delta.user_table import CHANGE_FEED, COLUMN_MAPPING, CREATED_BY, TableName, UserTable, as_read, as_values
 from pfspark.sync.table.delta.write_errors import TableBusyError, TableChangedError, is_failed_expression, is_race, is_refusal
 from pfspark.sync.table.remedies import UnresolvedError
@@ -303,9 +304,9 @@ def _present_rows(table: UserTable, writes: Writes) -> DataFrame:
 
 @contextmanager
 def explaining_failures(table: UserTable, writes: Writes) -> Iterator[None]:
-    """Convert the errors by which Delta reports a concurrent change or refuses a row."""
+    """Convert the errors by which Delta reports a concurrent change or refuses a row. The block makes the commit of `writes`."""
     try:
-        with suppress_error_logs():
+        with yielding_to_others(table, writes.marker), suppress_error_logs():
             yield
     except SPARK_ERRORS as error:
         if is_race(error):

@@ -97,6 +97,8 @@ def _other_log(table: UserTable, state: State, commits: Sequence[LoggedCommit]) 
         sign = f"is at version {table.commit.version}, but was at version {recorded.version}"
     elif _match(table, state) is Match.OTHER and not _has_lost_write(table, state):
         sign = f"has another commit of version {recorded.version} than the last pass found"
+    elif any(each.commit.version == state.written and each.operation and not each.marker for each in commits):
+        return Finding(Change.REWOUND, f"has lost version {state.written}, which the sync wrote, to another writer's commit")
     else:
         return None
     return Finding(Change.REWOUND, f"{sign}, so its files were replaced")

@@ -1,0 +1,51 @@
+"""Let a statement of the sync yield to another process that commits the same version of a local table."""
+
+from __future__ import annotations
+
+import re
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+from pfspark.errors import LakeError
+from pfspark.model.command_lines import run_sql
+from pfspark.storage.delta import local_files
+from pfspark.storage.delta.commit_watch import CommitWatch
+from pfspark.storage.failures import SPARK_ERRORS
+from pfspark.sync.table.delta.user_table import UserTable
+from pfspark.sync.table.delta.write_errors import TableChangedError
+
+_FILE_ACTION = re.compile(rb'(?m)^\{"(?:add|remove)":')
+_DEFINITION = re.compile(rb'(?m)^\{"(?:metaData|protocol|domainMetadata)":')
+
+
+@contextmanager
+def yielding_to_others(table: UserTable, marker: str | None = None) -> Iterator[None]:
+    """Run the write that has a `marker`, or else ALTER statements, so that they do not replace the commit of another process.
+
+    Raises:
+        TableChangedError: If the two have collided. The other commit stands.
+        LakeError: If that commit is lost, or if the table's log cannot be watched.
+    """
+    if sys.platform != "linux" or (log := local_files.visible_log(table.detail.location)) is None:
+        yield
+        return
+    watch = CommitWatch(log, lambda content: marker.encode() in content if marker else _only_defines(content))
+    try:
+        with watch.running():
+            yield
+    except SPARK_ERRORS:
+        if not watch.collisions:  # Delta can fail when it reads its commit back
+            raise
+    if watch.lost:
+        raise LakeError(
+            f"Table {table.name.shown} has lost a commit that another process made at the same instant as pfspark, as version "
+            f"{int(min(watch.lost).partition('.')[0])}. Repeat the statement of that process. To see the time of that version, "
+            f"{run_sql(f'DESCRIBE HISTORY {table.name.sql}')}."
+        )
+    if watch.collisions:
+        raise TableChangedError
+
+
+def _only_defines(commit: bytes) -> bool:
+    return _DEFINITION.search(commit) is not None and _FILE_ACTION.search(commit) is None
