@@ -109,11 +109,17 @@ def is_catalog(spark: SparkSession, schema: str) -> bool:
 
 
 def schema_location(spark: SparkSession, schema: str) -> str | None:
-    """Return the URL under which a schema stores its tables, or None if it does not exist or the catalog shows none."""
-    with contextlib.suppress(PySparkException), suppress_error_logs():
-        described = spark.sql(f"DESCRIBE SCHEMA {quoting.identifier(*split_schema(schema))}").collect()
-        return next((str(row[1]) for row in described if row[0] == "Location"), None)  # the column names differ by runtime
+    """Return the `described_location` of a schema, or None if it cannot be described, as when it does not exist."""
+    with contextlib.suppress(PySparkException):
+        return described_location(spark, schema)
     return None
+
+
+def described_location(spark: SparkSession, schema: str) -> str | None:
+    """Return the URL under which an existing schema stores its tables, or None if the catalog shows none."""
+    with suppress_error_logs():
+        described = spark.sql(f"DESCRIBE SCHEMA {quoting.identifier(*split_schema(schema))}").collect()
+    return next((str(row[1]) for row in described if row[0] == "Location" and row[1]), None)  # the columns differ by runtime
 
 
 def require_persistent(location: str, session: Callable[[], SparkSession]) -> None:

@@ -117,7 +117,9 @@ class PublicationTarget(Backend):
         properties = {**table_creation.retention(self._lake), "delta.enableChangeDataFeed": "true", LAKE_PROPERTY: lake_id}
 
         def create(name: str) -> None:
-            self.spark.sql(f"CREATE TABLE {self.name(name)} {table_creation.definition(self, ALL_TABLES[name], properties)}")
+            clauses = table_creation.definition(self, ALL_TABLES[name], properties)
+            with self.commits.exclusive(name):
+                self.spark.sql(f"CREATE TABLE {self.name(name)} {clauses}")
             self.commits.sync(name)
 
         if names and PUBLICATIONS.name not in names:  # a new table uses the versions of the dropped one again

@@ -1,4 +1,4 @@
-"""Session settings under which a lake works at first but can lose tables or commits later."""
+"""Session settings under which a lake works at first but can lose its tables later, and the detection of Databricks."""
 
 from __future__ import annotations
 
@@ -17,18 +17,12 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger(__name__)
 
-S3_SCHEMES = ("s3", "s3a", "s3n")
 DELTA_CATALOG = "org.apache.spark.sql.delta.catalog.DeltaCatalog"
 """The session catalog of open-source Delta. Another implementation may have its own metastore."""
 
 
 def storage_risk(where: str, session: Callable[[], SparkSession]) -> str | None:
-    """Return a warning about a lake's location, or None. The session is needed only for a schema or an S3 path."""
-    if remedy := single_driver_remedy(where, session):
-        return (
-            f"Delta can lose commits if several Spark drivers write to {where} at once. Submit all edits and rounds from one "
-            f"driver at a time, or {remedy}."
-        )
+    """Return a warning about a lake's location, or None. The session is needed only for a schema."""
     if (
         locations.SCHEMA.fullmatch(where)
         and locations.split_schema(where)[0].casefold() == locations.SESSION_CATALOG
@@ -41,37 +35,16 @@ def storage_risk(where: str, session: Callable[[], SparkSession]) -> str | None:
     return None
 
 
-def single_driver_remedy(location: str, session: Callable[[], SparkSession]) -> str | None:
-    """Return how to make a location safe for several writers, as a clause, or None if it is. Only S3 needs the session."""
-    scheme = location.partition("://")[0].lower()
-    if not ("://" in location and scheme in S3_SCHEMES and _has_single_driver_log_store(session(), scheme)):
-        return None
-    setting = f"spark.delta.logStore.{scheme}.impl"
-    return (
-        f"set {setting} to io.delta.storage.S3DynamoDBLogStore, which needs the jars "
-        "io.delta:delta-storage-s3-dynamodb and com.amazonaws:aws-java-sdk-bundle, and write access to DynamoDB and the Delta "
-        "log even in readers (see `pfspark docs deployment`)"
-    )
-
-
-def may_publish_commits_late(spark: SparkSession, location: str) -> bool:
-    """Return whether a write can return before its commit file exists, as it can with a log store that uses a database."""
-    return _custom_log_store(spark, location.partition("://")[0].lower()) is not None
-
-
-def _has_single_driver_log_store(spark: SparkSession, scheme: str) -> bool:
-    return not is_databricks(spark) and _custom_log_store(spark, scheme) is None
-
-
-def _custom_log_store(spark: SparkSession, scheme: str) -> str | None:
-    names = (f"{prefix}delta.logStore.{key}" for key in (f"{scheme}.impl", "class") for prefix in ("spark.", "", "spark.hadoop."))
-    store = next(filter(None, (_setting(spark, name) for name in names)), None)
-    return None if store is None or store.endswith("S3SingleDriverLogStore") else store
-
-
 def is_databricks(spark: SparkSession) -> bool:
-    """Return whether Databricks provides the session. It coordinates commits on S3 itself."""
-    return "DATABRICKS_RUNTIME_VERSION" in os.environ or bool(_setting(spark, "spark.databricks.clusterUsageTags.sparkVersion"))
+    """Return whether Databricks provides the session, also to a client on another machine."""
+    if "DATABRICKS_RUNTIME_VERSION" in os.environ:
+        return True
+    try:
+        return bool(spark.conf.get("spark.databricks.clusterUsageTags.sparkVersion", None))
+    except PySparkException as error:
+        if "CONFIG_NOT_AVAILABLE" not in str(error):
+            raise
+        return True  # only its serverless compute hides settings
 
 
 def _is_in_memory(spark: SparkSession) -> bool:

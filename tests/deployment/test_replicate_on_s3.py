@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from pfspark import cli
+from pfspark.model.command_lines import split_remedies
 from pfspark.spark.session import open_session
 from tests.support import s3
 from tests.support.processes import python
@@ -22,9 +23,13 @@ def command(site, *args, code=0):
     return output.getvalue()
 
 
-def replicate(site, schema, *args):
-    records = map(json.loads, command(site, "replicate", schema, "--folder", "/sales", "--json", *args).splitlines())
-    return {each["table"]: (each["rows_sent"], each["rows_written"]) for each in records}
+def records(site, *args, code=0):
+    return [*map(json.loads, command(site, *args, "--json", code=code).splitlines())]
+
+
+def replicate(site, schema, *args, code=0):
+    results = records(site, "replicate", schema, "--folder", "/sales", *args, code=code)
+    return {each["table"]: (each["rows_sent"], each["rows_written"]) for each in results}
 
 
 def story():
@@ -46,12 +51,15 @@ def story():
     spark.sql(f"CREATE TABLE delta.`{directory}/events` USING delta COMMENT 'clicks' AS SELECT 'click' AS kind")
     assert replicate("us", directory) == {"events": (1, 0), "products": (1, 0)}
     assert command("us", "tables", "wait", "--at-most", "0m", "--json", code=1).count("It lacks changes of this site") == 1
-    assert replicate("eu", "sales") == {"events": (0, 1), "products": (0, 1)}
+    assert replicate("eu", "sales", code=1) == {"events": (0, 1), "products": (0, 0)}
+    problems = [each["says"] for record in records("eu", "syncs", "list") for each in record["problems"]]
+    [statement] = {command for each in problems if "has other writers" in each for _, command in split_remedies(each) if command}
+    assert spark.table("sales.products").first()["price"] == 120
+    spark.sql(statement)
+    assert replicate("eu", "sales") == {"products": (0, 1)}
     assert [command(site, "tables", "wait", "--json").count('"arrived": true') for site in ("eu", "us")] == [2, 2]
     assert [tuple(spark.table(f"sales.{name}").first()) for name in ("products", "events")] == [("desk", 110), ("click",)]
     assert replicate("eu", "sales") == {}
-    warnings = [json.loads(each).get("warning") for each in command("eu", "syncs", "list", "--json").splitlines()]
-    assert sum("Delta can lose a commit" in each for each in warnings if each) == 2
 
 
 @pytest.mark.s3

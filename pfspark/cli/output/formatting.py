@@ -109,7 +109,7 @@ def _host(record: JsonRecord) -> Sequence[Part]:
 def _sync_status(record: JsonRecord) -> Sequence[Part]:
     from pfspark.query.syncs.sync_health import plain_name
 
-    problems = " ".join([*(each["says"] for each in record["problems"]), *filter(None, [record.get("warning")])])
+    problems = " ".join(each["says"] for each in record["problems"])
     state = (problems, "yellow") if problems else ("watching" if record["watching"] else "last pass complete", "green")
     return (
         record["sync"],

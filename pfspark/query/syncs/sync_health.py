@@ -167,7 +167,6 @@ class Health(BaseModel, frozen=True):
         process: The `HOST:PROCESS` of that run.
         passes: The passes with a problem, by their `direction` option. Separate jobs may pull and push one target.
         holds: The held deletions by direction.
-        warning: A risk of the target's storage.
         can_reseed: Whether its last run understands a request for a reseed. Otherwise it would take that for a reset.
         can_refill: The same for a refill.
         table: The facts of a table.
@@ -191,7 +190,6 @@ class Health(BaseModel, frozen=True):
     passes: dict[str, LastPass] = {}
     holds: dict[str, Hold] = {}
     reset: Reset | None = None
-    warning: str | None = None
     can_reseed: bool = False
     can_refill: bool = False
     table: TableFacts | None = None
@@ -281,7 +279,6 @@ def record(snapshot: Snapshot, health: Health, verified: Verified | None) -> Jso
     return {
         "kind": "sync_status", "org": health.org, "sync": health.id, "store": health.store, "folder": health.folder,
         "target": health.target, "watching": health.run is not None, "problems": [*_problems(snapshot, health, verified)],
-        **({"warning": health.warning} if health.warning else {}),
     }  # fmt: skip
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import os
 import re
+from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
 from pfspark.spark.runtime.external_session import is_classic
@@ -17,9 +18,14 @@ PATTERN_CHARACTERS = re.compile(r"[*?\[\]{}\\]")
 
 
 def files_are_local(spark: SparkSession) -> bool:
-    """Return whether Spark resolves a path without a scheme to the local file system (`fs.defaultFS`).
+    """Return whether Spark resolves a path without a scheme to the local file system."""
+    return default_file_system(spark).startswith("file:")
 
-    If the setting cannot be read, as with Spark Connect, assume that it does, except on Databricks.
+
+def default_file_system(spark: SparkSession) -> str:
+    """Return the URL of the file system to which Spark resolves a path without a scheme (`fs.defaultFS`).
+
+    If the setting cannot be read, as with Spark Connect, assume the local one, except on Databricks.
     """
     from pyspark.errors import PySparkException
 
@@ -30,7 +36,12 @@ def files_are_local(spark: SparkSession) -> bool:
         default_fs = context.hadoopConfiguration().get("fs.defaultFS")
     if default_fs is None and "DATABRICKS_RUNTIME_VERSION" in os.environ:
         default_fs = "dbfs:/"
-    return (default_fs or "file:").startswith("file:")
+    return default_fs or "file:"
+
+
+def initial_settings(spark: SparkSession) -> Mapping[str, str]:
+    """Return the settings with which the driver has started. A Spark Connect client can see only the current ones."""
+    return dict(spark.sparkContext.getConf().getAll()) if is_classic(spark) else spark.conf.getAll
 
 
 def executors_are_local(spark: SparkSession) -> bool:

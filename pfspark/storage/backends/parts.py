@@ -89,7 +89,7 @@ class BackendKind(ABC):
         return Reading(log, checks, driver, SparkReader(self.location, log, checks, driver), Sidecars())
 
     def _spark_writers(self, reading: Reading, hook: Hook) -> tuple[Commits, TableSettings, SparkWriter, SparkCompactor]:
-        commits = Commits(self.location.where, reading.log.memory, hook)
+        commits = Commits(self.location, reading.log.memory, hook)
         settings = TableSettings(self.location, reading.log, commits)
         writer = SparkWriter(self.location, reading.log.memory, reading.reader, commits, settings)
         return commits, settings, writer, SparkCompactor(self.location, commits, settings, writer)

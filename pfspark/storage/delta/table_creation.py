@@ -223,7 +223,7 @@ def _already_exists(tables: Backend, name: str) -> bool:
 def _create_with_spark(tables: Backend, name: str, clauses: str) -> bool:
     """Run `CREATE TABLE`. Return False if the table exists and `_require_empty` allows its reuse."""
     try:
-        with suppress_error_logs():
+        with tables.commits.exclusive(name), suppress_error_logs():
             tables.spark.sql(f"CREATE TABLE {tables.name(name)} {clauses}")
     except PySparkException as error:
         _require_empty(tables, name, error)

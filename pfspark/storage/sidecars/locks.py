@@ -62,9 +62,9 @@ def unlock(file: BinaryIO) -> None:
 
 
 @contextmanager
-def append_lock(lake_dir: Path) -> Iterator[None]:
-    """Wait for the lock that serializes writes to the `USER_TABLES`, and hold it for the duration of the block."""
-    with open_lock_file(lake_dir / APPEND_LOCK) as file:
+def append_lock(lake_dir: Path, name: str = APPEND_LOCK) -> Iterator[None]:
+    """Wait for the lock that serializes writes, by default to the `USER_TABLES`, and hold it for the duration of the block."""
+    with open_lock_file(lake_dir / name) as file:
         if not try_lock(file, lake_dir):
             ask_maintenance_to_pause(lake_dir)
             with reporting_long_wait(f"another process that is writing to {lake_dir}"):

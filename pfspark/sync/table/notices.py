@@ -42,8 +42,7 @@ class PassLog:
         counts: The numbers of rows that were sent (`pulled`), written here (`pushed`), already on both sides (`known`), sent
             as deletions (`deleted`), removed here (`expunged`) and left out (`unkept`).
         has_edits: Whether the pass has submitted any edit.
-        warning: A risk of the table's storage, for `pfspark syncs list`.
-        facts: The table's other facts for that list. They start as those of the last pass.
+        facts: The table's facts for `pfspark syncs list`. They start as those of the last pass.
         is_gone: Whether the table's replication has ended, and no table is left here.
         previous_version: The version of the table that still has the rows which a refill has discarded.
     """
@@ -51,7 +50,6 @@ class PassLog:
     def __init__(self, path: str, reports: Reports, facts: TableFacts | None) -> None:
         self._path, self.reports = path, reports
         self.counts, self.has_edits = Counter[str](), False
-        self.warning: str | None = None
         self.facts, self.is_gone = facts, False
         self.previous_version: int | None = None
 
@@ -62,8 +60,8 @@ class PassLog:
             self.reports.left_out(self._path, each.text)
 
     def health_changes(self) -> dict[str, object]:
-        """Return the storage warning and the table's facts, as updates to the status that `pfspark syncs list` shows."""
-        return {"warning": self.warning, "table": self.facts}
+        """Return the table's facts, as an update to the status that `pfspark syncs list` shows."""
+        return {"table": self.facts}
 
     def result(self) -> Counts:
         """Return the row counts as `Lake.sync_table` does: `{folder path: {name of count: rows}}`, including zeros."""

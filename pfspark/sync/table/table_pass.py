@@ -36,8 +36,8 @@ from enum import Enum, auto
 
 from pfspark.errors import RefusedError
 from pfspark.sync.control.options import Options
-from pfspark.sync.table.applying import altering, compaction, facts, unfit_parts
-from pfspark.sync.table.applying.advice import advise_column_mapping, advise_feed, advise_identity, storage_warning
+from pfspark.sync.table.applying import altering, compaction, facts, other_writers, unfit_parts
+from pfspark.sync.table.applying.advice import advise_column_mapping, advise_feed, advise_identity
 from pfspark.sync.table.applying.next_state import next_state
 from pfspark.sync.table.applying.reporting import (
     report_discarded_rows,
@@ -189,7 +189,6 @@ def _attempt(observed: Observation, supervisor: Supervisor) -> Next:
         return Next.ANOTHER_ATTEMPT
     observed = enter_generation(ruling.observed, ruling.action, _key_for(ruling))
     classified = classify(observed)
-    log.warning = storage_warning(observed)
     if obstacle := find_obstacle(observed, classified.situation):
         log.report(obstacle)
     # There is nothing to do if the folder has no change sets and this call does not send.
@@ -256,10 +255,8 @@ def _follow(plan: Plan, supervisor: Supervisor) -> Next:
         policies.require_no_policies(observed.request.store.tables.spark, observed.request.name)
     if observed.written_table is None and not observed.request.options.dry_run and _create_with_layout(plan, log):
         return Next.ANOTHER_ATTEMPT
-    if altering.remove_parts(plan):
-        return Next.ANOTHER_ATTEMPT
     with _sending_if_refused(observed):
-        return _synchronize_rows(plan, supervisor)
+        return Next.ANOTHER_ATTEMPT if altering.remove_parts(plan) else _synchronize_rows(plan, supervisor)
 
 
 @contextmanager
@@ -325,6 +322,8 @@ def _synchronize_rows(plan: Plan, supervisor: Supervisor) -> Next:
     if rollback := find_rollback(observed, totals.sent or int(plan.starts_generation)):
         log.report(rollback)
         return Next.NOTHING
+    if other_writers.will_commit(plan, decisions, replacement):
+        other_writers.require_safe_commits(plan)
     if unfit_parts.enforce_constraints(plan, decisions, composed, log):
         return Next.ANOTHER_ATTEMPT
     state = next_state(plan, decisions, held, [*row_notices(decisions, held, request)])

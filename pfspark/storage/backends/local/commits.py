@@ -22,11 +22,15 @@ class LocalCommits(Commits):
     """Takes a file lock, because Delta can lose one of two concurrent commits, and syncs a table before and after a commit."""
 
     def __init__(self, location: DirectoryLocation, log: SparkLog, checks: LogChecks, hook: Hook) -> None:
-        super().__init__(location.where, log.memory, hook)
+        super().__init__(location, log.memory, hook)
         self._path, self._log, self._checks = location.path, log, checks
 
     def _shared_table_lock(self, name: str) -> AbstractContextManager[object]:
         return append_lock(self._path)
+
+    def exclusive(self, name: str) -> AbstractContextManager[None]:
+        """Take no further lock, because every writer holds the table's `lock` or that of the round writer."""
+        return contextlib.nullcontext()
 
     @contextlib.contextmanager
     def cleaning_up(self, name: str) -> Iterator[None]:

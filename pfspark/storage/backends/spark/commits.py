@@ -9,6 +9,8 @@ from contextlib import AbstractContextManager
 from typing import TypeVar
 
 from pfspark.storage.backends.memory import Memory
+from pfspark.storage.backends.spark.location import Location
+from pfspark.storage.backends.spark.process_locks import ProcessLocks
 from pfspark.storage.delta.fallback import DeltaRsUnsupportedError, is_storage_error
 from pfspark.storage.failures import SPARK_ERRORS, as_damage_error, is_write_conflict, write_error
 from pfspark.storage.rounds.ledger import ROUND_TABLES
@@ -21,13 +23,15 @@ Hook = Callable[[str], object]
 
 
 class Commits:
-    """Guards the commits to storage that makes them atomic and durable by itself.
+    """Guards the commits to storage that makes them durable by itself.
 
-    A write nests these in the order `lock`, `cleaning_up`, and `committing` or `retrying`, both of which are `durable`.
+    A write nests these in the order `lock`, `cleaning_up`, and `committing` or `retrying`, both of which are `durable`, and
+    thereby `exclusive`.
     """
 
-    def __init__(self, where: str, memory: Memory, hook: Hook) -> None:
-        self._where, self._memory, self._hook = where, memory, hook
+    def __init__(self, location: Location, memory: Memory, hook: Hook) -> None:
+        self._where, self._memory, self._hook = location.where, memory, hook
+        self._process_locks = ProcessLocks(location)
         self._thread_locks: dict[str, threading.RLock] = {}
         self.creation_lock = threading.RLock()
         """Keeps the threads of this process from creating or altering a table at once."""
@@ -38,6 +42,10 @@ class Commits:
 
     def _shared_table_lock(self, name: str) -> AbstractContextManager[object]:
         return self._thread_locks.setdefault(name, threading.RLock())
+
+    def exclusive(self, name: str) -> AbstractContextManager[None]:
+        """Keep other processes from committing to a table during the block, if the storage could lose one of the commits."""
+        return self._process_locks.holding(name)
 
     def cleaning_up(self, name: str) -> AbstractContextManager[None]:
         """Delete the uncommitted files of an append that fails in the block, if these can be told from others."""
@@ -79,7 +87,8 @@ class Commits:
         """Count the commit that the block attempts, and `sync` the table if it succeeds."""
         self._prepare(name)
         try:
-            yield
+            with self.exclusive(name):
+                yield
         finally:
             self._memory.write_count += 1
             self._memory.commit_attempts[name] += 1

@@ -18,7 +18,8 @@ from pfspark.spark.runtime.quiet_logging import suppress_error_logs
 from pfspark.storage import locations
 from pfspark.storage.backends.sessions import SessionProvider
 from pfspark.storage.delta import quoting
-from pfspark.storage.failures import SPARK_ERRORS, plain_path, short_cause
+from pfspark.storage.failures import SPARK_ERRORS, is_missing, plain_path, short_cause
+from pfspark.storage.log_stores import CATALOG_FEATURES
 from pfspark.storage.remote.files import HadoopFiles, LakeFiles
 
 logger = logging.getLogger(__name__)
@@ -92,6 +93,10 @@ class Location:
     def default_collation(self) -> str | None:
         """Return the collation that new tables inherit, or None if there is none or it is not shown."""
         return None
+
+    def lock_directory(self, table: str) -> str | None:
+        """Return the directory in which all writers of a table can meet, or None if its catalog decides between their commits."""
+        return self.where
 
     def absolute_path(self) -> str | None:
         """Return the `locations.absolute_path` of the directory, or None if a catalog chooses the directories."""
@@ -173,6 +178,23 @@ class SchemaLocation(Location):
             logger.info("Assuming that schema %s has no default collation: %s", self.where, short_cause(error))
             return None
         return next((str(row[1]) for row in described if row[0] == "Collation" and row[1]), None)
+
+    def lock_directory(self, table: str) -> str | None:
+        """Return the directory of the schema or, if the catalog shows none, that of the table, unless it has yet to create it."""
+        if self._directory:
+            return self._directory
+        try:
+            with suppress_error_logs():
+                [detail] = self.spark.sql(f"DESCRIBE DETAIL {self.name(table)}").collect()
+        except SPARK_ERRORS as error:
+            if not is_missing(error):
+                raise
+            return None
+        return str(detail["location"]) if CATALOG_FEATURES.isdisjoint(detail["tableFeatures"] or ()) else None
+
+    @cached_property
+    def _directory(self) -> str | None:
+        return locations.described_location(self.spark, self.where)
 
     def absolute_path(self) -> None:
         """Return None, because the catalog chooses the directories."""

@@ -11,11 +11,11 @@ from pfspark.errors import LakeError
 from pfspark.storage.backends.spark.location import Location
 from pfspark.storage.backends.spark.log import SparkLog
 from pfspark.storage.failures import SPARK_ERRORS, short_cause
+from pfspark.storage.log_stores import may_publish_commits_late
 from pfspark.storage.remote.files import DataFile, LakeFiles
 from pfspark.storage.remote.log import GAP_CHECK_INTERVAL_S, FollowedLog, TableVersion
 from pfspark.storage.remote.parquet import ParquetReader
 from pfspark.storage.rounds.ledger import LEDGER
-from pfspark.storage.session_checks import may_publish_commits_late
 from pfspark.storage.sidecars.locks import UNKNOWN_VERSION
 
 logger = logging.getLogger(__name__)

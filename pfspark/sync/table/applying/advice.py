@@ -3,19 +3,14 @@
 from __future__ import annotations
 
 import logging
-from urllib.parse import urlsplit
 
 from pyspark.sql import functions as F
 
 from pfspark.model.command_lines import run, run_sql
 from pfspark.rules.row_decisions import Situation
-from pfspark.storage import locations
-from pfspark.storage.delta.quoting import identifier
-from pfspark.storage.session_checks import single_driver_remedy
 from pfspark.sync.table.delta import log_files, schema_changes
 from pfspark.sync.table.delta.layouts import Layout
 from pfspark.sync.table.delta.user_table import CHANGE_FEED, COLUMN_MAPPING, TableName, UserTable
-from pfspark.sync.table.life.observation import Observation
 from pfspark.sync.table.planning.plan import Plan
 from pfspark.sync.table.rows import columns
 
@@ -23,7 +18,6 @@ logger = logging.getLogger(__name__)
 
 MIN_IDENTITY_STEP = 10
 """The suggested step of an identity column, which leaves room for more sites."""
-_WARNED_BUCKETS: set[str] = set()
 
 
 def advise_feed(plan: Plan) -> None:
@@ -58,30 +52,6 @@ def advise_column_mapping(name: TableName, source: Layout) -> None:
             "readers refuse such a table. To avoid that, rename the column at the source. To see its columns, %s.", name.shown,
             run_sql(f"DESCRIBE TABLE {name.sql}"),
         )  # fmt: skip
-
-
-def storage_warning(observed: Observation) -> str | None:
-    """Return a warning if the sync's writes can overwrite the commit of another process, as on S3 by default.
-
-    Return None if the storage is safe, or if this call does not write the table. The warning is also logged, once per bucket and
-    process.
-    """
-    request, table, spark = observed.request, observed.written_table, observed.request.store.tables.spark
-    if not request.options.receives:
-        return None
-    location = table.detail.location if table else request.name.path
-    if location is None:
-        location = locations.schema_location(spark, identifier(*locations.split_schema(request.name.sql)[:-1])) or ""
-    if not (remedy := single_driver_remedy(location, lambda: spark)):
-        return None
-    warning = (
-        f"Delta can lose a commit if another process writes to table {request.name.shown} while the sync does. Write to it only "
-        f"from the Spark driver that runs the sync, or {remedy}. For the settings, {run('docs', 'deployment')}."
-    )
-    if (bucket := urlsplit(location).netloc) not in _WARNED_BUCKETS:
-        _WARNED_BUCKETS.add(bucket)
-        logger.warning("%s", warning)
-    return warning
 
 
 def advise_identity(plan: Plan) -> None:

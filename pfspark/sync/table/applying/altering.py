@@ -9,6 +9,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Iterator
 
+from pfspark.sync.table.applying.other_writers import require_safe_commits
 from pfspark.sync.table.applying.writing import read_written_table, require_current, store_altered
 from pfspark.sync.table.delta import constraints, layout_changes, layouts
 from pfspark.sync.table.delta.constraints import Violation
@@ -34,6 +35,7 @@ def remove_parts(plan: Plan) -> bool:
         return False
     if not (removals := [*layout_changes.removals(table, alteration.current, alteration.wanted)]):
         return False
+    require_safe_commits(plan)
     require_current(observed, has_read_rows=True)
     # The pass may have derived its state from the stored one, and only that may be stored again.
     stored = next((each for each in observed.records.states if observed.state and each.step == observed.state.step), None)

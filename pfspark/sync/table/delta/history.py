@@ -27,7 +27,7 @@ _ONLY_WRITE_ROWS = {"WRITE", "MERGE", "UPDATE", "DELETE", "TRUNCATE", "STREAMING
 _BYPASS_FEED = ("REPLACE", "RENAME", "DROP COLUMNS", "CLONE", "RESTORE")
 """Parts of the names of operations that can change values which the change feed does not list."""
 _IS_DYNAMIC, _IS_SAVE_AS_TABLE = "isDynamicPartitionOverwrite", "isV1SaveAsTableOverwrite"
-_PARAMETERS = ("mode", "outputMode", "columns", "oldColumnPath", "version", _IS_DYNAMIC, _IS_SAVE_AS_TABLE)
+_PARAMETERS = ("mode", "outputMode", "columns", "oldColumnPath", "version", "auto", _IS_DYNAMIC, _IS_SAVE_AS_TABLE)
 _CHANGED_ROWS = (
     ("numTargetRowsInserted", "numTargetRowsUpdated", "numTargetRowsDeleted"), ("numUpdatedRows",), ("numDeletedRows",),
     ("numOutputRows",), ("num_target_rows_inserted", "num_target_rows_updated", "num_target_rows_deleted"), ("num_updated_rows",),
@@ -139,6 +139,15 @@ class LoggedCommit(NamedTuple):
     def keeps_metadata(self) -> bool:
         """Whether it has certainly left the table's columns and properties as they were."""
         return self.operation in ("OPTIMIZE", "VACUUM START", "VACUUM END")
+
+    @property
+    def shows_other_writer(self) -> bool:
+        """Whether it has written rows or maintained files, and is neither a sync's nor a compaction that follows a write.
+
+        The statements that define a table do not count, because those of a sync have no marker either.
+        """
+        is_maintenance = (self.keeps_metadata or self.operation == "REORG") and self.parameters.get("auto") != "true"
+        return not self.marker and (is_maintenance or (self.changes_rows and self.operation != "CREATE TABLE"))
 
     @property
     def may_change_layout(self) -> bool:

@@ -1,0 +1,123 @@
+"""Let one process at a time commit to a table at a URL or in a catalog, if its storage could lose one of two commits.
+
+That is so on S3 with Delta's default log store, and in a catalog whose warehouse is a local directory. Delta keeps the commits of
+one driver apart by itself, so the threads of a process share a lock.
+"""
+
+from __future__ import annotations
+
+import os
+import threading
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
+from functools import partial
+from pathlib import Path
+from weakref import WeakValueDictionary
+
+from pfspark.errors import RefusedError
+from pfspark.model.command_lines import run
+from pfspark.spark.runtime.file_systems import has_hadoop_access
+from pfspark.storage import log_stores
+from pfspark.storage.backends.spark.location import Location
+from pfspark.storage.failures import SPARK_ERRORS, is_process_failure, is_temporary, plain_path, short_cause, write_error
+from pfspark.storage.log_stores import NEVER_OVERLAP, OTHER_WRITERS, SAME_DRIVER
+from pfspark.storage.session_checks import is_databricks
+from pfspark.storage.sidecars.claims import Claim
+from pfspark.storage.sidecars.locks import append_lock
+from pfspark.storage.sidecars.sidecar_files import COMMIT_LOCKS
+
+Lock = Callable[[str], AbstractContextManager[None]]
+"""Holds the lock of a table, given its name."""
+
+
+class _SharedLock:
+    """A lock that the first thread of this process takes, and the last one releases."""
+
+    def __init__(self) -> None:
+        self._guard, self._holders, self._held = threading.Lock(), 0, ExitStack()
+
+    @contextmanager
+    def holding(self, take: Callable[[], AbstractContextManager[None]]) -> Iterator[None]:
+        with self._guard:
+            if not self._holders:
+                self._held.enter_context(take())
+            self._holders += 1
+        try:
+            yield
+        finally:
+            with self._guard:
+                self._holders -= 1
+                if not self._holders:
+                    self._held.close()
+
+
+_SHARED: WeakValueDictionary[tuple[str, str], _SharedLock] = WeakValueDictionary()
+_SHARED_GUARD = threading.Lock()
+
+
+class ProcessLocks:
+    """The locks of the tables at one location. Nothing is looked up before the first commit."""
+
+    def __init__(self, location: Location) -> None:
+        self._location, self._by_directory = location, dict[str, Lock | None]()
+        self._is_managed: bool | None = None
+
+    @contextmanager
+    def holding(self, table: str) -> Iterator[None]:
+        """Wait for the lock of a table if it needs one, and hold it for the duration of the block.
+
+        Raises:
+            RefusedError: If the session cannot take the lock, and does not declare that no other driver writes at the same time.
+            LakeError: If the storage or the catalog fails.
+        """
+        with ExitStack() as stack:
+            try:
+                stack.enter_context(self._lock_of(table))
+            except SPARK_ERRORS as error:
+                raise write_error(self._location.where, table, error) from error
+            yield
+
+    def _lock_of(self, table: str) -> AbstractContextManager[None]:
+        if self._is_managed is None:
+            self._is_managed = is_databricks(self._location.spark)
+        if self._is_managed or (directory := self._location.lock_directory(table)) is None:
+            return nullcontext()
+        if directory not in self._by_directory:
+            self._by_directory[directory] = self._choose(directory)
+        if (lock := self._by_directory[directory]) is None:
+            return nullcontext()
+        with _SHARED_GUARD:
+            shared = _SHARED.setdefault((directory, table), _SharedLock())
+        return shared.holding(partial(lock, table))
+
+    def _choose(self, directory: str) -> Lock | None:
+        spark = self._location.spark
+        if log_stores.needs_single_driver(spark, directory):
+            return partial(self._claim, directory)
+        # A client that cannot write the directory reaches it through a Spark Connect server, which is then the only driver.
+        if log_stores.scheme_of(spark, directory) == "file" and os.access(path := Path(plain_path(directory)), os.W_OK):
+            return lambda table: append_lock(path, f"_{table}.lock")
+        return None
+
+    @contextmanager
+    def _claim(self, directory: str, table: str) -> Iterator[None]:
+        spark = self._location.spark
+        with ExitStack() as stack:
+            if not has_hadoop_access(spark):
+                self._require_declaration("a client of Spark Connect cannot write a lock there")
+            else:
+                try:
+                    stack.enter_context(Claim(spark, f"{directory}/{COMMIT_LOCKS}", table).held())
+                except SPARK_ERRORS as error:
+                    if is_process_failure(error) or is_temporary(error):
+                        raise
+                    self._require_declaration(f"its lock cannot be written: {short_cause(error)}")
+            yield
+
+    def _require_declaration(self, cause: str) -> None:
+        if not log_stores.declares_single_driver(self._location.spark):
+            raise RefusedError(
+                f"Cannot write to {self._location.where}: its log store can lose a commit if two Spark drivers write at once, "
+                f"and {cause}. If all jobs that write there use this driver, set spark.{OTHER_WRITERS} to {SAME_DRIVER} in the "
+                f"session, or to {NEVER_OVERLAP} if they never run at the same time. For details, {run('docs', 'deployment')}."
+            )

@@ -1,0 +1,59 @@
+"""Refuse to write a table that others write too, if its storage can lose one of two commits without a trace."""
+
+from __future__ import annotations
+
+from pfspark.errors import RefusedError
+from pfspark.model.command_lines import run_sql
+from pfspark.storage import log_stores
+from pfspark.storage.delta import local_files
+from pfspark.storage.log_stores import CATALOG_FEATURES, NEVER_OVERLAP, OTHER_WRITERS, SAME_DRIVER
+from pfspark.sync.files.mounts import Mounts
+from pfspark.sync.table.comparing.decisions import Decisions
+from pfspark.sync.table.comparing.replacement import Replacement
+from pfspark.sync.table.delta.schema_changes import set_statement
+from pfspark.sync.table.delta.user_table import UserTable
+from pfspark.sync.table.planning.plan import Plan
+
+
+def will_commit(plan: Plan, decisions: Decisions, replacement: Replacement | None) -> bool:
+    """Return whether a pass will change the rows or the definition of its table."""
+    if replacement:
+        return not (replacement.keeps_rows and replacement.current == replacement.wanted)
+    alters = (plan.may_write and plan.columns.missing) or (plan.alteration and plan.alteration.changes)
+    return bool(decisions.totals.written or decisions.totals.removed or alters)
+
+
+def require_safe_commits(plan: Plan) -> None:
+    """Raise RefusedError if a commit of the pass could replace another writer's, unless the user has ruled that out.
+
+    This runs no statement.
+    """
+    table = plan.observed.written_table
+    if table is None or not _has_other_writers(plan, table) or not (storage := _unsafe_storage(table)):
+        return
+    is_declared = table.detail.properties.get(OTHER_WRITERS, "").strip().lower() == NEVER_OVERLAP
+    if not (is_declared or log_stores.declares_single_driver(table.spark)):
+        raise RefusedError(
+            f"Table {table.name.shown} was not written, because it has other writers, and Delta can lose one of two concurrent "
+            f"commits {storage}. If all its writers share the Spark driver of pfspark, set spark.{OTHER_WRITERS} to "
+            f"{SAME_DRIVER} in that session. If they never run at the same time as pfspark, "
+            f"{run_sql(set_statement(table, OTHER_WRITERS, NEVER_OVERLAP))}."
+        )
+
+
+def _has_other_writers(plan: Plan, table: UserTable) -> bool:
+    """Return whether the table's recent history shows another writer, or the rows that it has sent show an earlier one."""
+    has_sent_rows = any(each.versions for each in plan.writer.change_sets)
+    return has_sent_rows or any(each.shows_other_writer for each in table.history.commits)
+
+
+def _unsafe_storage(table: UserTable) -> str | None:
+    """Return a phrase that names the table's storage if that can lose a commit, or else None."""
+    location = table.detail.location
+    if not location or CATALOG_FEATURES.intersection(table.detail.features):
+        return None
+    if log_stores.needs_single_driver(table.spark, location):
+        return "on S3, unless spark.delta.logStore coordinates the writers"
+    # `collisions` sees only the commits that are made on this machine.
+    log = local_files.visible_log(location)
+    return "on NFS or SMB" if log and Mounts().is_remote(log.stat()) else None
