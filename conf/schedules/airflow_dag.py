@@ -3,7 +3,7 @@
 To replicate tables, set SCHEMA. `replicate` then takes the place of `run`, and a third DAG verifies the tables every week.
 
 Copy submit.py next to this file, and create the pool first: `airflow pools set pfspark 1 "pfspark writers"`. Its single slot
-keeps the tasks of all DAGs from overlapping, which could lose commits on S3. Alert on exit code 3 from `check` (overdue work)
+keeps the tasks of all DAGs from overlapping, and so from waiting for each other. Alert on exit code 3 from `check` (overdue work)
 and `audit` (a violated invariant). The `run` task writes RESULTS on the driver's machine. See `pfspark docs deployment`.
 """
 
