@@ -43,8 +43,7 @@ class PassLog:
         counts: The numbers of rows that were sent (`pulled`), written here (`pushed`), already on both sides (`known`), sent
             as deletions (`deleted`), removed here (`expunged`) and left out (`unkept`), and the new `conflicts`.
         has_edits: Whether the pass has submitted any edit.
-        warning: A risk of the table's storage, for `pfspark syncs list`.
-        facts: The table's other facts for that list. They start as those of the last pass.
+        facts: The table's facts for `pfspark syncs list`. They start as those of the last pass.
         sweeps: What the sync of a single table has done to erase superseded rows.
         is_gone: Whether the table's replication has ended, and no table is left here.
         is_declined: Whether an administrator has rejected its first pass.
@@ -54,7 +53,6 @@ class PassLog:
     def __init__(self, path: str, reports: Reports, facts: TableFacts | None) -> None:
         self._path, self.reports = path, reports
         self.counts, self.has_edits = Counter[str](), False
-        self.warning: str | None = None
         self.facts, self.is_gone, self.is_declined = facts, False, False
         self.sweeps: Sweeps | None = None
         self.previous_version: int | None = None
@@ -67,7 +65,7 @@ class PassLog:
 
     def health_changes(self) -> dict[str, object]:
         """Return what the pass has found, as updates to the status that `pfspark syncs list` shows."""
-        return {"warning": self.warning, "table": self.facts, "sweeps": self.sweeps}
+        return {"table": self.facts, "sweeps": self.sweeps}
 
     def result(self) -> Counts:
         """Return the row counts as `Lake.sync_table` does: `{folder path: {name of count: rows}}`."""
