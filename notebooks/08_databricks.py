@@ -50,8 +50,14 @@ course = f"`{spark.catalog.currentCatalog()}`.pfspark_course"
 if on_databricks:
     dbutils.widgets.text("course", course)
     course = dbutils.widgets.get("course")
-new_schema = f"{course}_check_{uuid4().hex[:8]}"
-spark.sql(f"CREATE SCHEMA {new_schema}")  # fails if the name is taken
+
+
+def create_schema(name: str) -> None:
+    """Create a schema, or fail if its name is taken. pfspark refuses the temporary warehouse of a local session."""
+    spark.sql(f"CREATE SCHEMA {name}" + ("" if on_databricks else f" LOCATION '{tempfile.mkdtemp()}'"))
+
+
+create_schema(new_schema := f"{course}_check_{uuid4().hex[:8]}")
 schema, published, created, results = new_schema, f"{new_schema}_published", [new_schema], []
 
 
@@ -124,7 +130,7 @@ with step("backfill"):
     lake.round(at(20))
     held = dict(lake.state().where("folder = '/Sales'").select("store", "applied").collect())
     expect(held, {"PFS1": "PFS1:1-3", "PFS2": "PFS1:1:3"})
-    spark.sql(f"CREATE SCHEMA {published}")
+    create_schema(published)
     created.append(published)
     lake.publish(published)
     lake.run(until=at(35))
@@ -183,7 +189,7 @@ with step("table"):
     schemas = {store: f"{schema}_{store.lower()}" for store in ("PFS1", "PFS2")}
     source, copy = (f"{each}.products" for each in schemas.values())
     for name in schemas.values():
-        spark.sql(f"CREATE SCHEMA {name}")
+        create_schema(name)
         created.append(name)
 
     def replicate(*stores: str, verify: bool = False) -> None:

@@ -154,23 +154,31 @@ def pytest_xdist_make_scheduler(config: pytest.Config, log: Producer) -> FromBot
 
 
 @pytest.fixture(scope="session")
-def spark(pytestconfig: pytest.Config) -> Iterator[SparkSession]:
+def spark(pytestconfig: pytest.Config, tmp_path_factory: pytest.TempPathFactory) -> Iterator[SparkSession]:
     """The session that ships for benchmarks, and one with shortcuts for other tests."""
+    warehouse = tmp_path_factory.mktemp("warehouse")
     if pytestconfig.getoption("--bench"):
-        started = session.open_session(lasting=True)
+        started = _open_session(warehouse)
         yield started
         started.stop()
     else:
-        yield from _session_for_tests(is_release=pytestconfig.getoption("--exhaustive"))
+        yield from _session_for_tests(warehouse, is_release=pytestconfig.getoption("--exhaustive"))
 
 
-def _session_for_tests(*, is_release: bool) -> Iterator[SparkSession]:
+def _open_session(warehouse: Path, memory: str | None = None) -> SparkSession:
+    """Start a session with a warehouse that outlasts it, because pfspark refuses to store tables in its default one."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("PYSPARK_SUBMIT_ARGS", f"--conf spark.sql.warehouse.dir={warehouse.as_uri()} pyspark-shell")
+        return session.open_session(lasting=True, memory=memory)
+
+
+def _session_for_tests(warehouse: Path, *, is_release: bool) -> Iterator[SparkSession]:
     """Yield a session with room for more prepared plans, because the tests run more kinds of rounds than one lake does."""
     # The plans fill the old generation, and a heap or metaspace that starts small is collected in full whenever it grows.
     options = f"{session.JIT_OPTIONS} {HUGE_PAGES} -Xms{TEST_HEAP} -XX:NewRatio=4 -XX:MetaspaceSize=1g"
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(session, "JIT_OPTIONS", options)
-        started = session.open_session(lasting=True, memory=TEST_HEAP)
+        started = _open_session(warehouse, TEST_HEAP)
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(prepared, "CAPACITY", 6 * prepared.CAPACITY)
         enable_plan_cache(started)  # so that no test counts the jobs of the self-check

@@ -118,13 +118,6 @@ def open_lake(
             yield instance
 
 
-def require_persistent(lake: Lake, target: str) -> None:
-    """Raise `LakeError` if the target of a command is a schema that would be deleted with the command's session."""
-    from pfspark.storage import locations
-
-    locations.require_persistent(target, lambda: lake._context.tables.spark)
-
-
 def selects_several_orgs(lake: Lake, org: str | None) -> bool:
     """Return whether a query covers several organizations, so that its output needs a heading for each."""
     return org is None and len(lake._context.organizations) > 1

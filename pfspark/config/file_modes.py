@@ -9,12 +9,43 @@ import stat
 from collections.abc import Iterable
 from pathlib import Path
 
+from pfspark.errors import RefusedError
+
 logger = logging.getLogger(__name__)
 
 OWNER, GROUP, OTHERS = stat.S_IRWXU, stat.S_IRWXG, stat.S_IRWXO
 ALL_ENTER = stat.S_IXGRP | stat.S_IXOTH
 REFUSALS = (errno.EPERM, errno.EACCES, errno.ENOTSUP, errno.ENOSYS)
 """The errors of `chmod` for another user's file, or on a file system without modes."""
+ACCESS_ACL, DEFAULT_ACL = "system.posix_acl_access", "system.posix_acl_default"
+
+
+def private_bits(directory: Path) -> int:
+    """Return the permissions that an existing directory may keep when it gets private data.
+
+    Its group keeps its access only if somebody has chosen that, so that it is not merely what `mkdir` gives.
+    """
+    status = directory.stat()
+    is_chosen = not status.st_mode & OTHERS or status.st_mode & stat.S_ISGID or status.st_gid != os.getegid()
+    return OWNER | (GROUP if is_chosen or read_acl(directory) else 0)
+
+
+def shares_new_entries(directory: Path) -> bool:
+    """Return whether a directory keeps others out, and is set up to give what is created in it to a group or an ACL."""
+    mode = directory.stat().st_mode
+    return not mode & OTHERS and bool(mode & stat.S_ISGID or read_acl(directory, DEFAULT_ACL))
+
+
+def require_private(directory: Path) -> None:
+    """Restrict a directory to its `private_bits`. Raise RefusedError if it then still admits other users."""
+    if not restrict(directory, permitted := private_bits(directory)):
+        raise RefusedError(f"{directory} admits other users, and its mode cannot be changed. {remedy(directory, permitted)}")
+
+
+def remedy(directory: Path, permitted: int) -> str:
+    """Return the next step after `restrict` has failed."""
+    mode = directory.stat().st_mode & permitted
+    return f"Have its owner set mode {mode:o}, mount it with that mode, or put it below a directory with mode 700."
 
 
 def permitted_bits(copy: Path, originals: Iterable[Path]) -> int:
@@ -57,11 +88,15 @@ def restrict_or_warn(path: str | os.PathLike[str], permitted: int = OWNER) -> No
 
 def _group_class(path: Path) -> tuple[int, bytes | None]:
     """Return the group and the ACL, which together determine the users to whom the group permissions apply."""
-    acl = None
+    return path.stat().st_gid, read_acl(path)
+
+
+def read_acl(file: Path | bytes | int, name: str = ACCESS_ACL) -> bytes | None:
+    """Return a POSIX ACL of a path or a descriptor, if it has one."""
     try:
         if hasattr(os, "getxattr"):  # macOS lacks it
-            acl = os.getxattr(path, "system.posix_acl_access")
+            return os.getxattr(file, name)
     except OSError as error:
         if error.errno not in (errno.ENODATA, errno.ENOTSUP):
             raise
-    return path.stat().st_gid, acl
+    return None

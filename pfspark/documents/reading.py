@@ -14,6 +14,7 @@ import pyarrow as pa
 
 from pfspark.documents import names
 from pfspark.documents.hashing import BackgroundHash
+from pfspark.documents.privacy import read_umask
 from pfspark.mail.files import open_regular
 from pfspark.mail.mime import MIB
 from pfspark.model import blocks
@@ -24,12 +25,12 @@ logger = logging.getLogger(__name__)
 
 LISTED = "directory int, path binary, size bigint, problem string"
 """An entry of the tree. One that has a `problem` is not read."""
-_CONTENT = "size bigint, hash string, mtime string, is_executable boolean, problem string, is_inaccessible boolean"
+_CONTENT = "size bigint, hash string, mtime string, is_executable boolean, umask int, problem string, is_inaccessible boolean"
 HASHED = f"directory int, path binary, name string, keys array<binary>, blocks array<string>, {_CONTENT}"
 """`blocks` has the hashes of the blocks of a large file."""
 LOADED = (
     "directory int, path binary, status string, name string, item string, properties map<string,string>, pending_at timestamp, "
-    f"body binary, {_CONTENT}"
+    f"base string, body binary, {_CONTENT}"
 )
 """A large file has a `hash` in place of the `body`."""
 BLOCKS = "path binary, hash string, offset bigint, size bigint, at timestamp"
@@ -90,7 +91,7 @@ def add_item_keys(batches: Iterable[pa.RecordBatch]) -> Iterator[pa.RecordBatch]
 def read_file(
     path: bytes, dir_fd: int | None = None, on_block: Callable[[], None] = lambda: None, *, layout: Layout | None = None
 ) -> dict[str, Any]:
-    """Return the `body`, `mtime` and `is_executable` of a file that did not change while it was read, or else a `problem`.
+    """Return the `body`, `mtime`, `is_executable` and `umask` of a file that did not change while it was read, or a `problem`.
 
     The `body` of a large file is a `BlockList`, and `on_block` is called as its blocks are hashed. An executor gets the `layout`
     from the driver.
@@ -106,7 +107,8 @@ def read_file(
                 is_large = before.st_size > layout.threshold
                 body = _hash_blocks(file, before, layout, on_block) if is_large else _read(file, before, layout)
                 if body is not None and _is_unchanged(file, before):
-                    return {"body": body, "mtime": str(before.st_mtime_ns), "is_executable": bool(before.st_mode & stat.S_IXUSR)}
+                    is_executable, umask = bool(before.st_mode & stat.S_IXUSR), read_umask(file.fileno())
+                    return {"body": body, "mtime": str(before.st_mtime_ns), "is_executable": is_executable, "umask": umask}
     except OSError as error:
         return {"problem": f"unreadable: {error.strerror}", "is_inaccessible": error.errno in (errno.ENOENT, errno.EACCES)}
     return {"problem": CHANGED}

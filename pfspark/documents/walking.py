@@ -7,6 +7,7 @@ import stat
 from collections.abc import Callable, Iterator
 from typing import NamedTuple
 
+from pfspark.documents.privacy import Privacy, read_umask
 from pfspark.errors import UsageError
 
 _LINK = "a symbolic link. Links are not followed"
@@ -41,6 +42,7 @@ class Tree:
 
     Attributes:
         directories: The directories that `files` has found, parents first.
+        privacy: That of each of these directories.
         skipped: The other entries that `files` has found.
     """
 
@@ -59,6 +61,7 @@ class Tree:
         """
         try:
             os.scandir(root).close()
+            self.privacy = [Privacy(read_umask(os.fsencode(root)))]
         except OSError as error:
             raise root_error(root, error.strerror) from error
         except ValueError as error:
@@ -89,6 +92,7 @@ class Tree:
                 return File(directory, entry.path, status.st_size)
             if stat.S_ISDIR(status.st_mode) and not self._is_lake(entry.path):
                 os.scandir(entry.path).close()  # an unreadable directory must not become an empty folder
+                self.privacy.append(Privacy(read_umask(entry.path), self.privacy[directory].effective))
                 self.directories.append(Directory(directory, entry.path))
                 return None
             reason = why_skipped(status)

@@ -108,7 +108,7 @@ class Lake(
     ) -> Lake:
         """Create a lake.
 
-        For a local directory, Spark starts only when it is needed.
+        A new directory admits only its owner. For a local directory, Spark starts only when it is needed.
 
         Args:
             where: Directory or `catalog.schema` that contains the tables.
@@ -120,7 +120,8 @@ class Lake(
             The new lake.
 
         Raises:
-            LakeError: If a lake cannot be created at the location.
+            LakeError: If a lake cannot be created at the location, or would be deleted when the process exits.
+            RefusedError: If other users can read the directory, and its mode cannot be changed.
         """
         return cls(Tables.create(spark or open_session, where, history=history), ahead=ahead)
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+import uuid
 from collections.abc import Callable, Container, Generator, Iterable, Iterator
 from contextlib import closing
 from functools import partial
@@ -18,12 +19,13 @@ from pfspark.content.block_stream import stream_blocks
 from pfspark.content.body_join import CORRUPT
 from pfspark.content.body_stream import stream_bodies
 from pfspark.documents import EXECUTABLE, MTIME
+from pfspark.documents.export_marks import ExportMark, write_mark
 from pfspark.documents.names import SUFFIX_PATTERN
 from pfspark.errors import LakeError, RefusedError, UsageError
 from pfspark.lake.context import LakeContext, When, round_or_time
 from pfspark.lake.queries import query_items
 from pfspark.lake.reading.item_body import missing_body
-from pfspark.model import paths
+from pfspark.model import paths, round_tokens
 from pfspark.model.constants import ROOT, Action, ReplicaStatus
 from pfspark.query.folders import folder_refs
 from pfspark.query.folders.related_folders import RelatedFolders
@@ -68,7 +70,7 @@ class Exports:
             as_of: Round number or time to query. Defaults to the current state.
             left_out: Called with the item ID and reason when an item has no body, its losing conflict versions are
                 skipped or its keywords do not fit into a Maildir, and with the path and reason for each folder of a tree that
-                has no active replica at the store.
+                has no active replica at the store. Without it, such an export is refused.
             recursive: Include all subfolders.
 
         Returns:
@@ -77,7 +79,8 @@ class Exports:
         Raises:
             UsageError: If the format, organization, store or folder is unknown.
             MailError: If the target cannot be written.
-            RefusedError: If another host runs the store, or it has no active replica of any selected folder (R146).
+            RefusedError: If another host runs the store, it has no active replica of any selected folder (R146), or the
+                export would be incomplete and there is no `left_out`.
             LakeError: If a body is missing or does not match its hash. No partial mbox, Maildir or tree remains.
         """
         from pfspark.mail.trees import write_tree  # Other commands need not load the mail modules.
@@ -114,7 +117,7 @@ class Exports:
             org: Organization name. Optional if the lake has only one.
             as_of: Round number or time to query. Defaults to the current state.
             left_out: Called with the item ID and reason when an item or a losing version has no body, and with the path and
-                reason for each folder of a tree that has no active replica at the store.
+                reason for each folder of a tree that has no active replica at the store. Without it, such an export is refused.
             recursive: Include all subfolders.
 
         Returns:
@@ -123,14 +126,17 @@ class Exports:
         Raises:
             UsageError: If the organization, store or folder is unknown.
             MailError: If the target cannot be written.
-            RefusedError: If another host runs the store, or it has no active replica of any selected folder.
+            RefusedError: If another host runs the store, it has no active replica of any selected folder, or the export
+                would be incomplete and there is no `left_out`.
             LakeError: If a body is missing or does not match its hash. No partial tree remains.
         """
         from pfspark.documents.writing import write_documents
 
         source = _Source(self._context, store, folder, org, as_of, left_out, recursive=recursive)
         with closing(source.documents()) as documents:
-            return write_documents(source.tree, documents, target)
+            written = write_documents(source.tree, documents, target)
+        write_mark(target, ExportMark(store, source.token, uuid.uuid4().hex))
+        return written
 
 
 class _Source:
@@ -138,6 +144,7 @@ class _Source:
 
     Attributes:
         tree: The folders to write by ID, parents first.
+        token: A round whose versions are all exported, unless a later one has replaced them meanwhile.
     """
 
     def __init__(
@@ -147,14 +154,16 @@ class _Source:
         """Select the folders, and report those without an active replica."""
         from pfspark.mail.trees import TreeFolder
 
-        self._left_out = left_out or (lambda name, reason: None)
+        self._left_out = left_out or _refuse_omission
         org = context.resolve_org(org, store)
         context.check_local(org, store)
         lookup = context.lookup(as_of, org)
+        row = (lookup.snapshot or context.tables.snapshot(round_or_time(as_of), org)).row
+        self.token = round_tokens.TEMPLATE % (row.round, row.digest[: round_tokens.DIGEST_CHARS])
         [root] = [ROOT] if recursive and folder in ("/", "\\") else folder_refs.resolve_folders(lookup, org, store, folder)
         related = RelatedFolders(lookup, org, store)
         hierarchy = related.of_subtrees([root]) if recursive else related.of_folders([root], ["replicas"])
-        active = {row["folder"] for row in hierarchy["replicas"].to_pylist() if row["standing"] == ReplicaStatus.ACTIVE}
+        active = {each["folder"] for each in hierarchy["replicas"].to_pylist() if each["standing"] == ReplicaStatus.ACTIVE}
         self.tree = tree = {root: TreeFolder(None, "")}
         self._paths: dict[str, str] = {}
         if recursive:
@@ -249,6 +258,10 @@ class _Source:
         # Item IDs repeat across folders, so the reports of a tree export include the path.
         location = f", in {path}" if (path := self._paths.get(row["folder"])) else ""
         self._left_out(row["item"], f"{reason}{location}{cause}")
+
+
+def _refuse_omission(name: str, reason: str) -> None:
+    raise RefusedError(f"The export would be incomplete: {name} ({reason}). To export the rest, pass a function as left_out.")
 
 
 def _property(row: Row, name: str) -> str | None:

@@ -15,6 +15,7 @@ from pyspark.sql import functions as F
 from pfspark import cntext
 from pfspark.config.files.properties import encode_properties
 from pfspark.config.files.values import path_segment
+from pfspark.documents.privacy import Privacy
 from pfspark.errors import LakeError, RefusedError, UsageError
 from pfspark.lake.configuration.planning import unique_folder
 from pfspark.lake.context import LakeContext, When, round_or_time
@@ -307,8 +308,9 @@ def _find_deleted(context: LakeContext, org: str, folder: str) -> tuple[str, int
 
 
 def ensure_folders(
-    context: LakeContext, org: str, store: str, parent: str, relative: Sequence[tuple[str, ...]], at: When
-) -> dict[tuple[str, ...], str]:
+    context: LakeContext, org: str, store: str, parent: str, relative: Sequence[tuple[str, ...]], at: When,
+    privacy: Mapping[tuple[str, ...], Privacy] | None = None,
+) -> dict[tuple[str, ...], str]:  # fmt: skip
     """Create the missing folders of a tree in one commit. Each inherits its parent's replica list, without retired stores.
 
     Args:
@@ -318,6 +320,7 @@ def ensure_folders(
         parent: Path or ID of the folder that contains the tree. It may be pending.
         relative: Paths below `parent`, as unescaped names. Missing ancestors are created too.
         at: Time of the edits. Defaults to the system time.
+        privacy: That of the directories for which the paths stand.
 
     Returns:
         The folder ID, or `@EDIT_ID` while it is pending, for `()`, each path and each ancestor.
@@ -347,7 +350,8 @@ def ensure_folders(
         if unescape_name(name) != names[-1]:
             name_warnings.warn(f"The folder name {names[-1]!r} is too long and was shortened to {name!r}.")
         listed = {f"{REPLICA_PREFIX}{each}": str(Listing.LISTED) for each in replicas}
-        refs[names] = "@" + batch.add(Action.CREATE_FOLDER, None, {NAME: name, PARENT: parent_ref, **listed})
+        marks = (privacy or {}).get(names, Privacy()).properties()
+        refs[names] = "@" + batch.add(Action.CREATE_FOLDER, None, {NAME: name, PARENT: parent_ref, **listed, **marks})
         created.append(path)
     name_warnings.check_folders(created, existing)
     submit_batch(context, batch, at)

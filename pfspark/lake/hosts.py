@@ -48,14 +48,17 @@ def _read_peers(context: LakeContext, org: str, hosting: Hosting) -> list[Peer]:
 
 
 def check_peers(context: LakeContext, org: str, hosting: Hosting, *, is_new: bool) -> Hosting:
-    """Check a new host against the reachable peers. If they already have folders, it creates none.
+    """Check a new host against the reachable peers. It adopts their profile, and creates no folders if they have some.
 
     Raises:
         RefusedError: If a peer knows another lake under this host's name, and this one does not rejoin.
     """
-    if not is_new or hosting.hosts is None or hosting.hosts.rejoined:
+    if not is_new or (hosts := hosting.hosts) is None:
         return hosting
     peers = _read_peers(context, org, hosting)
+    hosting = replace(hosting, peer_profile=next((peer.profile for peer in peers if peer.profile), None))
+    if hosts.rejoined:
+        return hosting
     for peer in peers:
         if peer.knows_another_lake:
             raise RefusedError(peer.error)

@@ -75,7 +75,7 @@ class Maintenance:
         Raises:
             RefusedError: If the target holds anything that this lake lacks.
             ViolationError: If the verification fails.
-            LakeError: If this lake is damaged, or the target cannot be written.
+            LakeError: If this lake is damaged, or the target cannot be written or is deleted when the process exits.
             OtherWriterError: If another process is writing to a local target.
         """
         from pfspark.maintenance.backup import back_up
@@ -90,6 +90,7 @@ class Maintenance:
 
         No store's folders, items, CNSets or gaps change. `trace` and `report` then show less detail about earlier rounds, unless
         `as_of` selects a round before the maintenance. Other processes can run rounds and submit edits meanwhile.
+        A backup is left as it is, until a round has run in it.
 
         Args:
             now: Time of the round. Defaults to the system time.
@@ -106,6 +107,12 @@ class Maintenance:
         from pfspark.maintenance import steps
 
         runner, at = self._context.runner, self._context.checked_time(now)
+        if runner.tables.files.is_unused_backup(runner.tables.snapshot().row):
+            logger.warning(
+                "Nothing was changed, because %s is a backup, and maintenance would remove the deleted items and past rounds "
+                "that it keeps. If it has replaced the lake, maintain it after its first round.", runner.tables.where,
+            )  # fmt: skip
+            return {}
         if history is not None:
             steps.set_history(runner, history)
         return steps.maintain(runner, at, progress)

@@ -12,6 +12,7 @@ from pfspark.errors import UsageError
 from pfspark.lake.context import LakeContext
 from pfspark.model.command_lines import optional
 from pfspark.model.units import parse_wait
+from pfspark.storage import locations
 from pfspark.sync.control.options import Options, Reports, patterns
 
 logger = logging.getLogger(__name__)
@@ -113,6 +114,7 @@ class Replicate:
         limit = erase_within if erase_within is None or erase_within is False else parse_wait(erase_within)
         named = {name.lower(): columns for name, key in (keys or {}).items() if (columns := key_names(key)) is not None}
         resolved = resolve_schema(self._context.tables, schema)
+        locations.require_persistent(self._context.tables.spark, resolved.parts)
         site = open_site(self._context, org, store, resolved.default_folder if folder is None else folder)
         call = optional(store=store, folder=folder, org=org, policy_exempt=policy_exempt)
         commands = Commands(

@@ -64,9 +64,9 @@ class Restores:
     ) -> RoundResult:
         """Restore a store to an earlier round (R132).
 
-        Its replicas start a new incarnation, send status requests and backfill from their peers. Changes that no other
-        store holds are lost unless `resubmit_lost` is set. Required bodies that maintenance removed are recovered from history
-        or from peers first.
+        Its replicas start a new incarnation, send status requests and backfill from their peers. If it has changes that no
+        other store holds, either `resubmit_lost` or `accepted_losses` is required. Bodies that maintenance removed are recovered
+        from history or from peers first.
 
         Args:
             store: Store name.
@@ -74,7 +74,7 @@ class Restores:
             org: Organization name. Optional if the lake has only one.
             now: Time of the round. Defaults to the system time.
             resubmit_lost: Ingest the edits that would be lost again, under new change numbers.
-            accepted_losses: Accepted result of `losses`. Ignored with `resubmit_lost`.
+            accepted_losses: The result of `losses`, to discard those changes. Ignored with `resubmit_lost`.
 
         Returns:
             The result of the restore round.
@@ -114,7 +114,7 @@ def restore_store(
     def prepare(head: Head, at: datetime) -> None:
         _check_not_withdrawn(head.snapshot, org, backup_round)
         plan = _restore_plan(context, head, backup, org, store)
-        if accepted_losses is not None and not resubmit_lost:
+        if not resubmit_lost:
             plan.check_losses(accepted_losses)
         plan.check_pending_edits(at)
         # Without the writer role, maintenance could delete these bodies again before the restore commits.

@@ -246,7 +246,8 @@ class Sync:
             OtherWriterError: If another sync of the same table is running in this lake.
             RefusedError: If the table was dropped or replaced, its key or columns conflict with the folder's, a constraint
                 refuses a row, or the store is retired, has no replica or belongs to another host.
-            LakeError: If the table or the lake cannot be read or written. The next call resumes.
+            LakeError: If the table or the lake cannot be read or written, in which case the next call resumes, or if the table
+                is in a warehouse that is deleted when the process exits.
         """
         from pfspark.lake.editing.sync_store import open_store
         from pfspark.query.syncs.call_limits import Grant
@@ -264,6 +265,8 @@ class Sync:
         )  # fmt: skip
         names, reports, tables = key_names(key), Reports.of(left_out, progress, on_pass), self._context.tables
         name = TableName(os.fspath(table), *locations.resolve_table(tables.spark, table))
+        if name.path is None:
+            locations.require_persistent(tables.spark, locations.split_schema(name.sql)[:-1])
         with starting(tables, org, store, folder, name.sql, options):
             opened = open_store(self._context, org, store, folder, options)
         argument = as_argument(name.shown, name.path, locations.split_schema(name.sql))

@@ -67,20 +67,25 @@ class RestorePlan:
         ]
         return Losses(sorted(records, key=lambda record: record["folder"]), self._peers.unread if records else ())
 
-    def check_losses(self, expected: Iterable[JsonRecord]) -> None:
-        """Compare the losses with an earlier result of `losses`. More rounds may have run since then.
+    def check_losses(self, expected: Iterable[JsonRecord] | None) -> None:
+        """Compare the losses with an earlier result of `losses`, if there is one. More rounds may have run since then.
 
         Raises:
             RefusedError: If more would be lost now.
         """
         ranges = (
             {"org": self._org, "folder": record["id"], "origin": origin, "cn_min": first, "cn_max": last}
-            for record in expected
+            for record in expected or ()
             for origin, spans in cntext.parse(record["numbers"]).items()
             for first, last in spans
         )
         expected_ranges = Relation.of(ranges, "org string, folder string, origin string, cn_min bigint, cn_max bigint")
         if row := self._first(restore_checks.unexpected_loss(self._lost, expected=expected_ranges.node)):
+            if expected is None:
+                raise RefusedError(
+                    f"Store {self._store} has {row['numbers']} in {self._path(row)}, of which no other copy is known. Nothing "
+                    "was changed. Pass resubmit_lost=True to keep such changes, or the result of Lake.losses as accepted_losses."
+                )
             raise RefusedError(
                 f"Store {self._store} would also lose {row['numbers']} in {self._path(row)}, which the preview did not "
                 "include. Nothing was changed. Preview the restore again."

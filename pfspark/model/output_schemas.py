@@ -489,7 +489,7 @@ problem | string? | why the item cannot be restored
             "import", "the result of an import", "import, demo", """
 posted | bigint | number of emails or new files posted
 known | bigint | number of emails or files skipped because they were already imported
-unkept | bigint | number of files and emails skipped as too large or unreadable; these are listed on stderr
+unkept | bigint | number of files and emails skipped as too large, unreadable or in conflict; these are listed on stderr
 deleted? | bigint | number of emails skipped because the mail client flagged them as deleted, or of items that `--delete` deleted
 incomplete? | bigint | number of emails read with a loss; these are listed on stderr
 modified? | bigint | with `--as files`, the number of files that became a new version of their item

@@ -5,14 +5,14 @@ from __future__ import annotations
 import contextlib
 import os
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from pathlib import Path
 
 from pyspark.errors import PySparkException
 from pyspark.sql import SparkSession
 
 from pfspark.errors import LakeError, NoPlaceError, UsageError
-from pfspark.spark.runtime.external_session import EXTERNAL_SESSION_VARIABLES
+from pfspark.spark.runtime.external_session import EXTERNAL_SESSION_VARIABLES, is_classic
 from pfspark.spark.runtime.file_systems import files_are_local
 from pfspark.spark.runtime.quiet_logging import suppress_error_logs
 from pfspark.spark.runtime.temp_dirs import contains
@@ -122,18 +122,22 @@ def described_location(spark: SparkSession, schema: str) -> str | None:
     return next((str(row[1]) for row in described if row[0] == "Location" and row[1]), None)  # the columns differ by runtime
 
 
-def require_persistent(location: str, session: Callable[[], SparkSession]) -> None:
-    """Raise `LakeError` if a schema's tables would be stored in this process's temporary directory.
+def schema_directory(spark: SparkSession, schema: str) -> Path | None:
+    """Return the directory in which a schema stores its tables, if it is on this machine."""
+    location = schema_location(spark, schema) or ""
+    return Path(path) if location.startswith("file:") and os.path.isdir(path := normalize_path(location)) else None
+
+
+def require_persistent(spark: SparkSession, parts: Sequence[str]) -> None:
+    """Raise `LakeError` if the tables of the schema with these name parts would be stored in this process's temporary directory.
 
     They would be deleted when the process exits, even if the catalog is persistent.
     """
-    path = normalize_path(location)
-    if Path(path).exists() or not SCHEMA.fullmatch(path) or split_schema(path)[0].casefold() != SESSION_CATALOG:
+    if not (parts and parts[0].casefold() == SESSION_CATALOG and is_classic(spark)):
         return
-    spark = session()
-    if contains(schema_location(spark, path) or spark.conf.get("spark.sql.warehouse.dir") or ""):
+    if contains(schema_location(spark, quoting.identifier(*parts)) or spark.conf.get("spark.sql.warehouse.dir") or ""):
         raise LakeError(
-            f"Schema {path} would be stored in a temporary directory and deleted when this command's Spark session ends. "
+            f"Schema {'.'.join(parts)} would be stored in a temporary directory and deleted when this Spark session ends. "
             "Specify a directory, set spark.sql.warehouse.dir and a metastore in PYSPARK_SUBMIT_ARGS, or use a catalog in an "
             "external Spark session (SPARK_REMOTE, spark-submit or Databricks)."
         )
@@ -193,13 +197,3 @@ def absolute_path(spark: SparkSession, text: str) -> str:
 def listable_directory(spark: SparkSession, path: str) -> Path | None:
     """Return the directory of an `absolute_path` if this process sees the same files there as the session."""
     return Path(normalize_path(path)) if path.startswith("file:") and files_are_local(spark) else None
-
-
-def require_persistent_table(spark: SparkSession, table: str) -> None:
-    """Raise `LakeError` if a catalog table would be stored in this process's temporary directory (`require_persistent`).
-
-    A table that is named by its path is not checked.
-    """
-    name, path = resolve_table(spark, table)
-    if path is None:
-        require_persistent(quoting.identifier(*split_schema(name)[:-1]), lambda: spark)

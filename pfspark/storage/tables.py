@@ -57,7 +57,8 @@ class Tables(Backend):
         """Create an empty lake that retains `history` for `as_of` reads.
 
         Raises:
-            LakeError: If the location already holds a lake or other data.
+            LakeError: If the location already holds a lake or other data, or is deleted when the process exits.
+            RefusedError: If it is a directory that other users can read, and whose mode cannot be changed.
         """
         tables = cls(spark, where)
         table_creation.prepare_location(tables)
@@ -67,6 +68,7 @@ class Tables(Backend):
             is_new = dict(
                 zip(TABLES, threads.map(lambda name: table_creation.create(tables, name, history), TABLES), strict=True)
             )
+        tables.access.protect(TABLES)
         now = datetime.now(UTC)
         versions = {name: INITIAL_VERSION if is_new[name] else tables.log.version(name) for name in TABLES if name != LEDGER}
         cursors = {"edits": versions["edits"]}

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, TypeAlias
 import pyarrow as pa
 from pyspark.sql import DataFrame
 
+from pfspark.documents.privacy import Privacy
 from pfspark.model.blocks import Block, BlockList
 from pfspark.query.lookup import Lookup
 from pfspark.replication.round_result import RoundResult
@@ -83,11 +84,11 @@ class Store(AnyStore, Protocol):
     def store_blocks(self, body: BlockList, load: Callable[[Sequence[Block]], pa.Table]) -> None:
         """Store a large file for an edit that follows. Raise OSError with the cause if that is impossible for this file."""
 
-    def create_folders(self, parent: str, paths: Sequence[tuple[str, ...]]) -> None:
+    def create_folders(self, parent: str, paths: Mapping[tuple[str, ...], Privacy]) -> None:
         """Create folders and their ancestors. The paths are relative, and their names are not escaped."""
 
-    def mark_folders(self, root: str, folders: Collection[str], *, is_removed: bool) -> None:
-        """Mark folders below `root` as removed, or clear that mark."""
+    def mark_folders(self, root: str, marks: Mapping[str, Mapping[str, str]]) -> None:
+        """Set the given properties of each of some folders below `root`."""
 
     def move_folders(self, folders: Collection[str], name: str, parent: str | None, *, label: str) -> None:
         """Give folders a name and, unless it is None, a parent. `label` is their path in errors."""

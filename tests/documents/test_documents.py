@@ -186,7 +186,10 @@ def test_export_with_suffixes_is_known_when_imported(sales, tmp_path, monkeypatc
     assert exported(sales, tmp_path / "later") == tree | {"a (PFS1-3, 2).txt": (b"edited", MTIME)}
     assert exported(sales, tmp_path / "earlier", as_of=f"{DAY}00:02:00Z") == tree
     [row] = sales.items("PFS1", "/Sales").where("item = 'PFS1:3'").collect()
-    assert (row["name"], [each["name"] for each in row["properties"]]) == ("a.txt", ["mtime_ns", "owner"])
+    assert (row["name"], [each["name"] for each in row["properties"]]) == (
+        "a.txt",
+        ["mtime_ns", "owner", "parent_umask", "umask"],
+    )
 
 
 @pytest.mark.data_loss
@@ -196,7 +199,7 @@ def test_concurrent_imports_at_two_hosts_lose_nothing(sites, tmp_path, spark):
     write_files(here, {"plan.txt": b"redmond", "both": b"r", "dir/a": b"r"})
     write_files(there, {"plan.txt": b"paris", "both": b"p", "dir/a": b"p", "notes": b"new"})
     imported(redmond, here, "PFS1", "/Plans", at=sites.now + timedelta(seconds=1))
-    imported(paris, there, "PFS2", "/Plans", at=sites.now + timedelta(seconds=2))
+    imported(paris, there, "PFS2", "/Plans", at=sites.now + timedelta(seconds=2), overwrite=True)
     sites.step("paris")
     with sites.unreachable("paris"):
         sites.step("redmond")
@@ -228,7 +231,7 @@ def test_concurrent_imports_at_two_hosts_lose_nothing(sites, tmp_path, spark):
 def test_commands_report_a_dry_run_and_an_export(sales, tmp_path, run):
     source = write_files(tmp_path / "source", {"new/a": b"a", "first": b"changed"})
     place = ("--store", "PFS1", "--folder", "/Sales", "--lake", str(tmp_path / "lake"))
-    command, version = ("import", str(source), "--as", "files", *place), sales._context.version()
+    command, version = ("import", str(source), "--as", "files", "--overwrite", *place), sales._context.version()
     assert run(*command, "--dry-run").splitlines() == [
         "changed   /Sales/first", "new       /Sales/new/a", "Would import 1 new and 1 changed file into /Sales.",
     ]  # fmt: skip

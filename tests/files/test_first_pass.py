@@ -1,10 +1,11 @@
 """Sites that start with an old copy of the share, and passes under a wrong clock."""
 
 from datetime import UTC, datetime, timedelta
+from functools import partial
 
 import pytest
 
-from pfspark.errors import UsageError
+from pfspark.errors import RefusedError, UsageError
 from pfspark.replication.runner import Runner
 from tests.support.clocks import clock_ahead
 from tests.support.connect_story import play
@@ -68,7 +69,7 @@ def test_old_copy_waits_for_the_backfill_and_brings_nothing_back(spark, tmp_path
 
 
 @pytest.mark.exhaustive
-def test_new_hosts_wait_for_an_established_replica_and_for_each_subfolder(spark, tmp_path, run, caplog):
+def test_new_hosts_wait_for_an_established_replica_and_for_each_subfolder(spark, tmp_path, run):
     """The root is empty, so Redmond never answers a request for its status."""
     a, b = tmp_path / "a", tmp_path / "b"
     for share in (a, b):
@@ -91,8 +92,10 @@ def test_new_hosts_wait_for_an_established_replica_and_for_each_subfolder(spark,
         assert "/Shared/d: the first pass waits" in waits(paris, b, "PFS2")
         assert "/Shared: the first pass waits" in waits(paris, b, "PFS2", reset=True)
         (tmp_path / "mail.eml").write_bytes(mail("m"))
-        paris.import_mail(tmp_path / "mail.eml", "PFS2", "/Shared/d", dry_run=True)
-        assert caplog.text.count("this import can post again") == 1
+        for refused in (partial(paris.import_mail, tmp_path / "mail.eml"), partial(paris.import_files, b / "d")):
+            with pytest.raises(RefusedError, match="this import could bring back what other sites have deleted"):
+                refused("PFS2", "/Shared/d")
+        assert paris.import_mail(tmp_path / "mail.eml", "PFS2", "/Shared/d", dry_run=True, wait=False)["posted"] == 1
         command = ("sync", str(b), "--store", "PFS2", "--folder", "/Shared", "--lake", paris.where, "--dry-run", "--json")
         run(*command, code=1, stderr="--no-wait starts at once")
         assert '"pulled":2' in run(*command, "--no-wait").replace(" ", "")

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.file_sync import access, contents, put
+from tests.support.file_sync import access, contents, mode, put
 from tests.support.syncs import exchange, lake_with_stores
 from tests.test_docs import blocks
 
@@ -46,4 +46,5 @@ def test_file_and_share_return_to_an_earlier_time(spark, tmp_path, run, monkeypa
         (share / "Old/notes.locked").unlink()
         exchange(lake, roots)
     assert contents(share) == contents(other) == before
-    assert {name: access(share / name) for name in before} == accesses
+    assert access(other / "Old/notes.txt") == accesses.pop("Old/notes.txt") and mode(share / "Old/notes.txt") == 0o600
+    assert {name: access(share / name) for name in accesses} == accesses

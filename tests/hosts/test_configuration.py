@@ -57,6 +57,32 @@ def test_init_prints_only_what_the_file_declares(tmp_path, capsys):
     assert "host eu, version 2003" in out and "version 2007" not in out and "site default" not in out
 
 
+def test_new_host_without_a_profile_is_modern_unless_its_peers_have_another(tmp_path):
+    def profile(lake):
+        return lake._context.organization_entry(None)["profile"]
+
+    declared = declaration(tmp_path, THREE, {})
+    del declared["profile"]
+    redmond, _ = create(tmp_path, "redmond", declared)
+    assert profile(redmond) == "modern"
+    redmond.organization(profile="exchange_2007")  # as an earlier release has created it
+    assert redmond.apply(declared).is_empty
+    assert profile(create(tmp_path, "paris", declared)[0]) == "exchange_2007"
+    assert profile(create(tmp_path, "tokyo", declared, rejoin=True)[0]) == "exchange_2007"
+    single, _ = create(tmp_path / "single", "", {"stores": {"PFS1": {"site": "S"}}})
+    assert profile(single) == "exchange_2007"
+
+
+def test_organization_keeps_what_the_call_omits(tmp_path):
+    lake = Lake.create(f"file:{tmp_path}")
+    lake.organization(profile="modern", options={"deleted_item_retention": "365d"}, suspended=True)
+    before = lake._context.organization_entry(None)
+    lake.organization()
+    assert lake._context.organization_entry(None) | {"at": None} == before | {"at": None}
+    lake.organization(options={}, suspended=False)
+    assert lake._context.organization_entry(None).items() >= {"profile": "modern", "options": "{}", "suspended": False}.items()
+
+
 def test_rejoining_host_creates_no_folders(tmp_path):
     lake, _ = create(tmp_path, "redmond", declaration(tmp_path, TWO, SALES), rejoin=True)
     assert edits_of(lake) == []

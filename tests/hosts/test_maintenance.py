@@ -164,7 +164,7 @@ def test_restore_and_import_resubmit_only_what_no_peer_has(sites, tmp_path, capl
         assert names(other, "PFS1") == names(other, "PFS2") == ["a", "mail", "noise"]
         assert names(other, "PFS1", "/Own") == ["mail"]
         assert failed_checks(other["redmond"]) == set()
-    redmond.restore("PFS1", point, now=sites.now)
+    redmond.restore("PFS1", point, now=sites.now, accepted_losses=redmond.losses("PFS1", point))
     assert import_mail(sites, "PFS1", "/Sales", mail) == (0, 1)
     with sites.unreachable("paris"):
         assert import_mail(sites, "PFS1", "/Own", mail) == (0, 1)

@@ -354,3 +354,17 @@ def test_watching_sync_makes_a_requested_reset_and_a_failed_login_is_reported(la
     with pytest.raises(ImapError):
         sync(lake, server)
     assert problems(lake) == {"blocked": 1}
+
+
+@pytest.mark.exhaustive
+@pytest.mark.data_loss
+def test_mail_that_leaves_the_window_of_a_server_is_not_taken_for_deleted(lake, server, proxy, monkeypatch):
+    monkeypatch.setattr("pfspark.sync.imap.pull.WINDOW_STEP", 3)
+    server.append("Window", *map(mail, ("oldest", "stays", "deleted")))
+    assert sync(lake, proxy) == {"pulled": 3}
+    server.append("Window", mail("newer"), mail("newest"))
+    for subject in ("oldest", "deleted"):  # a client cannot tell that the first is only hidden
+        server.expunge("Window", subject)
+    notices = Notices()
+    assert sync(lake, proxy, delete=True, left_out=notices) == {"pulled": 2, "known": 1, "deleted": 1, "unkept": 1}
+    notices.take("Window: 1 deletion skipped, because the server may show only the newest 3 emails")

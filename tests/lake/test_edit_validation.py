@@ -282,7 +282,7 @@ def test_import_lost_in_restore_can_be_repeated(copy_new_lake: LakeCopier, spark
         lake.round(at, cut=["PFS1"])
         assert lake.import_mail(tmp_path / "b.mbox", "PFS1", "/Sales")["known"] == 1
         assert [record["changes"] for record in lake.losses("PFS1", number)] == [2]
-        lake.restore("PFS1", number, now=f"{DAY}00:20:00Z")
+        lake.restore("PFS1", number, now=f"{DAY}00:20:00Z", accepted_losses=lake.losses("PFS1", number))
         at = f"{DAY}00:25:00Z"
         assert lake.import_mail(tmp_path / "b.mbox", "PFS1", "/Sales", at=at) == {"posted": 1, "known": 0, "unkept": 0}
         assert (first, lake.post("PFS1", "/Sales", b"mine", at=at, edit_id="mine")) == ("mine", "mine~2")

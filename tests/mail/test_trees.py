@@ -154,6 +154,7 @@ def test_recursive_export_reports_folders_without_replica(spark, tmp_path):
         found = discover([tmp_path / "out"])
         assert found.folders == [("Away",), ("Away", "Büro 24/7.x")]
         assert [Path(source.path).read_bytes() for source in found.sources] == [message(0), message(2)]
-        assert lake.export_mail("A", "/", tmp_path / "all", recursive=True, as_of="2026-01-05T00:01:00Z") == 3
+        options = {"recursive": True, "as_of": "2026-01-05T00:01:00Z", "left_out": skipped.__setitem__}
+        assert lake.export_mail("A", "/", tmp_path / "all", **options) == 3
         with pytest.raises(RefusedError, match="or its subfolders"):
             lake.export_mail("A", "/F/Remote", tmp_path / "none", recursive=True)

@@ -116,7 +116,7 @@ def test_backup_has_no_more_access_than_the_lake(source, tmp_path, monkeypatch):
         (target / "content").chmod(0o775)
         source.backup(target, verify=False)
         assert mode(target / "content") == 0o755
-    assert while_copying == [0o750, 0o750, 0o700]
+    assert while_copying == [0o700, 0o750, 0o700]
 
     with temporary_home() as mount:
         mount.chmod(0o755)
@@ -197,7 +197,7 @@ def test_backup_by_spark_is_incremental_and_survives_an_interruption(source, spa
     spark.sql(f"CREATE SCHEMA {schema} LOCATION '{tmp_path}/catalog'")
     (tmp_path / "lake").chmod(0o750)
     source.backup(schema, verify=False)
-    assert {*map(mode, (tmp_path / "catalog").iterdir())} == {0o750}
+    assert {*map(mode, (tmp_path / "catalog").iterdir())} == {0o700}
     previous = history_rows(copy_of_backup("first"))
     assert previous == history_rows(source)
     source.round(NOW)

@@ -130,7 +130,7 @@ def test_restore(org: Organization) -> Story:
 @side_by_side
 def test_lost_changes_stay_lost_without_resubmission(org: Organization) -> Story:
     yield from partitioned(org)
-    org.restore("PFS1", BACKUP, now=at("02:00"))
+    org.restore("PFS1", BACKUP, now=at("02:00"), accepted_losses=org.losses("PFS1", BACKUP))
     assert_state_is_consistent(org.lake)
     yield "04:00"
     assert applied(org) == at_both("PFS1:1,PFS2:1")

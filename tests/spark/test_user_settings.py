@@ -75,7 +75,7 @@ from pfspark.storage.locations import require_persistent
 
 environment, spark = os.environ["PYSPARK_SUBMIT_ARGS"], open_session()
 assert os.environ["PYSPARK_SUBMIT_ARGS"] == environment and "SPARK_LOCAL_DIRS" not in os.environ
-require_persistent("spark_catalog.lake", lambda: spark)
+require_persistent(spark, ["spark_catalog", "lake"])
 spark.sql("CREATE TABLE kept (n int) USING delta")
 assert os.listdir("local")
 print(json.dumps([spark._jvm.System.getProperty(each) for each in ("theirs", "log4j2.contextSelector", "java.class.path")]))

@@ -9,14 +9,10 @@ from pfspark.mail import write_eml
 from pfspark.mail.staging import staged
 from pfspark.storage.backends.backend import Backend
 from pfspark.storage.backup import copy_access
-from tests.support.file_sync import acl
+from tests.support.file_sync import acl, mode
 from tests.support.unprivileged import IS_ROOT, NOBODY, temporary_home
 
 AT_URL = Backend(pytest.fail, "s3a://bucket/lake")
-
-
-def mode(path):
-    return path.stat().st_mode & 0o7777
 
 
 def local(path):

@@ -13,18 +13,18 @@ from pathlib import Path
 import pytest
 from pyspark.sql import SparkSession
 
-from pfspark.cli import options
 from pfspark.errors import DamageError, LakeError, NoLakeError, OtherWriterError
 from pfspark.lake import Lake
-from pfspark.spark import session
 from pfspark.spark.data.conversion import rows_of
 from pfspark.spark.execution.small import child_session
+from pfspark.spark.runtime import temp_dirs
 from pfspark.storage import locations
 from pfspark.storage.delta import table_creation
 from pfspark.storage.rounds.round_commit import LedgerWriter
 from pfspark.storage.sidecars.sidecar_files import APPEND_LOCK, WRITER_LOCK
 from pfspark.storage.tables import Tables
 from tests.support.lakes import small_disk
+from tests.support.processes import python
 
 
 def empty_log(path: Path, spark: SparkSession) -> None:
@@ -94,19 +94,29 @@ def test_directory_may_be_named_like_a_schema(spark: SparkSession, tmp_path: Pat
 
 @pytest.mark.integration
 @pytest.mark.data_loss
-def test_init_refuses_schema_in_temporary_warehouse(
-    spark: SparkSession, tmp_path: Path, run: Callable[..., str], monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """Without an external session, the tables would be stored in the temporary directory of the command's session."""
-    monkeypatch.setattr(session, "has_existing_session", lambda: False)
-    monkeypatch.setattr(options, "start_session", lambda is_large: spark)
-    run("init", "--lake", "spark_catalog.brief", code=1, stderr="would be stored in a temporary directory")
-    assert "brief" not in [each.name for each in spark.catalog.listDatabases()]
-    spark.sql(f"CREATE SCHEMA spark_catalog.lasting LOCATION '{tmp_path}/lasting.db'")
-    try:
-        locations.require_persistent("spark_catalog.lasting", lambda: spark)
-    finally:
-        spark.sql("DROP SCHEMA spark_catalog.lasting CASCADE")
+def test_api_refuses_schema_in_temporary_warehouse(spark: SparkSession, lake: Lake, run: Callable[..., str]) -> None:
+    """The default warehouse of a session that pfspark starts is in such a directory."""
+    schema, version = "spark_catalog.brief", lake._context.version()
+    spark.sql(f"CREATE SCHEMA {schema} LOCATION '{temp_dirs.create_temp_dir()}/warehouse/brief.db'")
+    for call in (
+        lambda: Lake.create(schema, spark),
+        lambda: lake.backup(schema),
+        lambda: lake.publish(schema),
+        lambda: lake.run(flush=True, publish=schema),
+        lambda: lake.replicate("brief", store="PFS1"),
+        lambda: lake.sync_table("brief.products", "PFS1", "/Sales", direction="push"),
+    ):
+        with pytest.raises(LakeError, match="would be stored in a temporary directory"):
+            call()
+    run("init", "--lake", schema, code=1, stderr="would be stored in a temporary directory")
+    assert lake._context.version() == version
+    spark.sql(f"DROP SCHEMA {schema}")  # which fails if it has tables
+
+
+@pytest.mark.exhaustive
+def test_default_warehouse_is_refused(tmp_path: Path) -> None:
+    done = python("from pfspark import Lake; Lake.create('lake').backup('spark_catalog.nightly')", cwd=tmp_path)
+    assert "LakeError: Schema spark_catalog.nightly would be stored in a temporary directory" in done.stderr
 
 
 def test_path_without_scheme_is_not_local_under_hadoop_configuration(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

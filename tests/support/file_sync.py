@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import os
 import struct
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 
@@ -17,6 +19,19 @@ def contents(root: Path) -> dict[str, str | None]:
     """Return the text of each file and None for each directory, by relative path. Links and the marker are left out."""
     paths = (path for path in sorted(root.rglob("*")) if not path.is_symlink() and path.name != ".pfspark")
     return {str(path.relative_to(root)): None if path.is_dir() else path.read_text() for path in paths}
+
+
+def mode(path: Path) -> int:
+    return path.stat().st_mode & 0o7777
+
+
+@contextmanager
+def umask(mask: int) -> Iterator[None]:
+    former = os.umask(mask)
+    try:
+        yield
+    finally:
+        os.umask(former)
 
 
 def acl(user: int, rights: int) -> bytes:

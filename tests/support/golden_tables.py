@@ -16,7 +16,7 @@ from contextlib import contextmanager
 from datetime import UTC, datetime, timedelta
 from importlib import import_module
 from pathlib import Path
-from tempfile import TemporaryDirectory
+from tempfile import TemporaryDirectory, mkdtemp
 from unittest.mock import patch
 
 import pytest
@@ -131,11 +131,12 @@ def _anonymous(member: tarfile.TarInfo) -> tarfile.TarInfo | None:
 
 def record() -> None:
     """Write the `ARCHIVE`."""
+    warehouse = Path(mkdtemp())  # pfspark refuses to replicate into the default one
+    os.environ["PYSPARK_SUBMIT_ARGS"] = f"--conf spark.sql.warehouse.dir={warehouse} pyspark-shell"
     spark = open_session()
     for module in pkgutil.walk_packages(pfspark.__path__, "pfspark."):  # only loaded modules get the other clock
         if not module.name.endswith("__main__"):
             import_module(module.name)
-    warehouse = Path(spark.conf.get("spark.sql.warehouse.dir").removeprefix("file:"))
     with TemporaryDirectory() as directory, patch("socket.gethostname", return_value="somewhere"), clock_ahead(-AGE):
         root = Path(directory)
         declared = declaration(root, TWO, {FOLDER: ["PFS1", "PFS2"]})

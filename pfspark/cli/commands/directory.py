@@ -121,15 +121,11 @@ def _expect_new(lake: Lake, org: str) -> None:
 
 def _open_or_create(where: str) -> Lake:
     from pfspark.lake import Lake
-    from pfspark.spark import session
-    from pfspark.storage import locations
 
-    is_external, start = session.has_existing_session(), options.lazy_session(where)
+    start = options.lazy_session(where)
     try:
         return Lake.open(where, start)
     except NoLakeError:
-        if not is_external:
-            locations.require_persistent(where, start)
         return Lake.create(where, start)
 
 
@@ -160,14 +156,10 @@ def set_store(
     """Update a store. Omitted settings keep their values."""
     settings = _store_settings(version, preferred, interval, size_limit, schedule)
     with options.open_lake(lake) as opened:
-        from pfspark.lake.configuration.organizations import retirement_blocker
-
         stores = _store_names(opened, org)
         if name not in stores:
             raise unknown_name("store", name, stores)
         opened.store(name, site, org=org, retired=retired, **settings)
-        if retired and (reason := retirement_blocker(opened._context, name, org=org)):
-            screen.note((f"{name} was retired although {reason}", "yellow"))
 
 
 @store.command("list")

@@ -29,7 +29,7 @@ def export(
 ) -> None:  # fmt: skip
     """Export a folder or folder tree as mbox, .eml files, a Maildir or documents.
 
-    Writes the store's copy, and reports skipped items and subfolders that have no replica at the store.
+    Writes the store's copy. Exits with code 1 if it skips items, or subfolders that have no replica at the store.
     """
     if form not in ("mbox", "eml", "maildir", "files"):
         raise UsageError(f"Invalid --form {form!r}. Use mbox, eml or maildir for mail, or files for documents.")
@@ -51,10 +51,12 @@ def export(
     if json:
         files = {"files": written} if form == "files" else {}
         screen.print_json({"kind": "export", "mails": written, "target": target, "skipped_folders": len(folders), **files})
-        return
-    exported = counted(written, "file" if form == "files" else "email")
-    screen.print_line(f"Exported {exported} from {folder}{' and its subfolders' if recursive else ''} to {target}.")
-    if folders:
+    else:
+        exported = counted(written, "file" if form == "files" else "email")
+        screen.print_line(f"Exported {exported} from {folder}{' and its subfolders' if recursive else ''} to {target}.")
+    if folders and not json:
         screen.print_line(
             f"Skipped {counted(len(folders), 'folder')} without a replica at {store}. Run `pfspark referrals` to find one."
         )
+    if folders or items:
+        raise typer.Exit(1)

@@ -138,6 +138,11 @@ def import_mail(
     dry_run: Annotated[bool, typer.Option("--dry-run", help="Show the changes and counts without importing.")] = False,
     kind: Annotated[str, typer.Option("--as", help="Import `mail`, or the `files` of one directory as documents.")] = "mail",
     delete: Annotated[bool, typer.Option("--delete", help="With `--as files`, delete the items of missing files.")] = False,
+    max_delete: Annotated[
+        int | None, typer.Option(help="Refuse more deletions than this, if they outnumber the files.", metavar="N", min=0)
+    ] = None,
+    overwrite: Annotated[bool, typer.Option("--overwrite", help="With `--as files`, also replace the edits of others.")] = False,
+    no_wait: Annotated[bool, typer.Option("--no-wait", help="Import although this host is behind its peers.")] = False,
 ) -> None:  # fmt: skip
     """Import email or documents into a folder, recreating any subfolders.
 
@@ -153,10 +158,11 @@ def import_mail(
             raise UsageError("--include-deleted applies only to mail. Omit it with --as files.")
         if paths[1:]:
             raise UsageError(f"--as files takes one directory, but got {len(paths)} paths. Specify the directory that has them.")
-        _import_files(paths[0], store, folder, lake, org, at, delete=delete, dry_run=dry_run, json=json)
+        choices = {"delete": delete, "max_delete": max_delete, "overwrite": overwrite, "wait": not no_wait}
+        _import_files(paths[0], store, folder, lake, org, at, dry_run=dry_run, json=json, **choices)
         return
-    if delete:
-        raise UsageError("--delete applies only to documents. Add --as files, or omit it.")
+    if delete or overwrite or max_delete is not None:
+        raise UsageError("--delete, --max-delete and --overwrite apply only to documents. Add --as files, or omit them.")
     found = discover(paths)  # also rejects invalid input before the lake is opened
     size = sum({source.path: source.size for source in found.sources}.values())  # a PST file has a source for each folder
     folders: dict[str, dict[str, int]] = {}
@@ -164,7 +170,7 @@ def import_mail(
         _warn_if_backdated(opened, at, store, org)
         counts = opened.import_mail(
             paths, store, folder, progress.update, org=org, at=at, left_out=_report_skipped, include_deleted=include_deleted,
-            dry_run=dry_run, per_folder=folders.__setitem__,
+            dry_run=dry_run, per_folder=folders.__setitem__, wait=not no_wait,
         )  # fmt: skip
     if dry_run:
         _show_folders(folders, json=json)
@@ -178,8 +184,10 @@ def import_mail(
 
 def _import_files(
     directory: str, store: str, folder: str, lake: str | None, org: str | None, at: datetime | None, *,
-    delete: bool, dry_run: bool, json: bool,
+    dry_run: bool, json: bool, **choices: Any,
 ) -> None:  # fmt: skip
+    """Import documents. The `choices` are further arguments of `Lake.import_files`."""
+
     def report(path: str, status: str) -> None:
         if dry_run and json:
             screen.print_json({"kind": "import_file", "path": path, "status": status})
@@ -188,12 +196,12 @@ def _import_files(
         elif status == "missing":
             screen.note(f"Missing: {path}")
         elif status == "outdated":
-            screen.note(f"Outdated: {path} ({store} has a later version. To replace that, touch the file and import again)")
+            screen.note(f"Outdated: {path} ({store} has a later version, or has deleted it. To undo that, add --overwrite)")
 
     with options.open_lake(lake, "importing", input_bytes=_tree_bytes(directory)) as opened:
         _warn_if_backdated(opened, at, store, org)
         counts = opened.import_files(
-            directory, store, folder, org=org, at=at, delete=delete, dry_run=dry_run, left_out=_report_skipped, per_file=report
+            directory, store, folder, org=org, at=at, dry_run=dry_run, left_out=_report_skipped, per_file=report, **choices
         )
     if json:
         screen.print_counts("import", counts, json=True)

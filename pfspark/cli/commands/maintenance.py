@@ -136,7 +136,6 @@ def backup(
     Rounds and edits may continue meanwhile. A repeated backup copies only what is new.
     """
     with options.open_lake(lake, "backing up", scans_lake=True) as opened:
-        options.require_persistent(opened, target)
         record = opened.backup(target, verify=verify)
     if json:
         screen.print_json(record)

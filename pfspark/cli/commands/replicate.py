@@ -92,9 +92,6 @@ def replicate(
 
     def run() -> Results:
         with options.open_lake(lake, "replicating", input_bytes=backlog.schema_bytes(schema)) as opened:
-            from pfspark.sync.replicate.discovery import require_persistent_schema
-
-            require_persistent_schema(opened._context.tables, schema)
             return opened.replicate(
                 schema, keys=keys, exclude=exclude or (), tables=table or (), store=store, folder=folder, direction=direction,
                 delete=delete, max_delete=max_delete, verify=verify, reset=reset, reseed=reseed, refill=refill,

@@ -62,7 +62,7 @@ def sync(
     anything is left out, and with code 3 if --verify finds a difference. If the same sync is running with --watch, --reset,
     --reseed and --refill ask it for that pass.
     """
-    from pfspark.storage import backlog, locations
+    from pfspark.storage import backlog
     from pfspark.sync.control import activity
     from pfspark.sync.imap.endpoint import Endpoint
 
@@ -92,7 +92,6 @@ def sync(
         with options.open_lake(lake, "synchronizing", input_bytes=backlog.table_bytes(target) if is_table else 0) as opened:
             method: Callable[..., dict[str, dict[str, int]]]
             if is_table:
-                locations.require_persistent_table(opened._context.tables.spark, target)
                 method = partial(
                     opened.sync_table,
                     key=False if no_key else key,

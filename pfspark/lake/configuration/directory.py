@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import json
+import logging
 from collections.abc import Mapping
 from datetime import UTC, datetime, timedelta
 from typing import Any
@@ -13,11 +15,13 @@ from pfspark.config.policy import DEFAULT_ORG, DEFAULT_PROFILE, differences_text
 from pfspark.config.resources import conf_folder
 from pfspark.errors import UsageError
 from pfspark.lake.configuration import host_planning
+from pfspark.lake.configuration.organizations import links_of, retirement_blocker
 from pfspark.lake.context import LakeContext, When, time_of
 from pfspark.lake.editing import name_warnings
-from pfspark.model.output_schemas import JsonRecord
 from pfspark.model.schemas import ADDED_COLUMNS
 from pfspark.model.units import did_you_mean, parse_size, parse_wait
+
+logger = logging.getLogger(__name__)
 
 
 class Directory:
@@ -28,19 +32,19 @@ class Directory:
     def organization(
         self,
         org: str = DEFAULT_ORG,
-        profile: str = DEFAULT_PROFILE,
+        profile: str | None = None,
         options: Mapping[str, Any] | None = None,
         start: When = None,
-        suspended: bool = False,
+        suspended: bool | None = None,
     ) -> None:
-        """Create an organization, or replace its profile, options and suspension state.
+        """Create an organization, or replace its profile, options or suspension state.
 
-        To change a single option, use `apply`.
+        What is omitted keeps its value, so that no call shortens a retention unasked. To change a single option, use `apply`.
 
         Args:
             org: Organization name.
-            profile: Name of the policy profile.
-            options: Options that override the profile.
+            profile: Name of the policy profile. Defaults to `exchange_2007` for a new organization.
+            options: All options that override the profile.
             start: Time from which cycles are counted. Defaults to the existing start, or to 00:00 UTC today for a new
                 organization.
             suspended: Whether content replication is suspended.
@@ -48,11 +52,14 @@ class Directory:
         Raises:
             UsageError: If the name, profile, options or start time are invalid.
         """
-        defaults = load_profile(profile, conf_folder())
-        policy = override(defaults, options or {})
         existing = self._context.directory("organizations").get((org,))
         if existing is None:
             values.organization(org)
+        before = existing or {"profile": DEFAULT_PROFILE, "options": None, "suspended": False}
+        profile = before["profile"] if profile is None else profile
+        suspended = bool(before["suspended"]) if suspended is None else suspended
+        defaults = load_profile(profile, conf_folder())
+        policy = override(defaults, json.loads(before["options"] or "{}") if options is None else options)
         now = datetime.now(UTC)
         start_time = time_of(start) or (existing and existing["start"]) or now.replace(hour=0, minute=0, second=0, microsecond=0)
         options_text = differences_text(policy, defaults)
@@ -126,6 +133,8 @@ class Directory:
             row["schedule"] = encode_schedule(schedule)
         name_warnings.check_stores([row], (each for each in context.directory("stores").values() if each["org"] == org))
         context.write_directory("stores", row)
+        if retired and (reason := retirement_blocker(context, name, org=org)):
+            logger.warning("%s was retired although %s", name, reason)
 
     def link(
         self,
@@ -201,13 +210,3 @@ def remove_link(context: LakeContext, a: str, b: str, *, org: str | None = None,
     if not pairs:
         raise UsageError(f"There is no link from {a!r} to {b!r}.{did_you_mean(f'{a} {b}', map(' '.join, existing))}")
     context.write_directory("links", *({**existing[pair], "cost": None, "delay_s": None} for pair in pairs))
-
-
-def links_of(context: LakeContext, org: str) -> dict[tuple[str, str], JsonRecord]:
-    """Return an organization's links by site pair, without removed links."""
-    rows = {
-        (from_site, to_site): row
-        for (row_org, from_site, to_site), row in sorted(context.directory("links").items())
-        if row_org == org
-    }
-    return {pair: row for pair, row in rows.items() if (row["cost"], row["delay_s"]) != (None, None)}

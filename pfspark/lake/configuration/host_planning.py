@@ -9,6 +9,7 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from pfspark.config.policy import DEFAULT_PROFILE, HOSTS_PROFILE
 from pfspark.errors import RefusedError, UsageError
 from pfspark.model.units import did_you_mean
 from pfspark.replication.hosts.topology import Hosts, lakes_of
@@ -29,11 +30,18 @@ class Hosting:
         hosts: The hosts as a round will see them.
         before: The location of each host's lake before the plan.
         skips_folders: Why the declared folders are not edited in this lake, or None if they are.
+        peer_profile: The profile of the peers, if this lake joins an organization that they already run.
     """
 
     hosts: Hosts | None = None
     before: Mapping[str, str] = field(default_factory=dict)
     skips_folders: str | None = None
+    peer_profile: str | None = None
+
+    @property
+    def default_profile(self) -> str:
+        """The profile of a new organization that declares none."""
+        return self.peer_profile or (HOSTS_PROFILE if self.hosts else DEFAULT_PROFILE)
 
     def columns(self) -> dict[str, Any]:
         """Return the host columns of the organization's directory row."""

@@ -20,7 +20,6 @@ from pfspark.config.policy import DEFAULT_ORG, differences, differences_text, ex
 from pfspark.config.resources import conf_folder
 from pfspark.errors import RefusedError, UsageError
 from pfspark.lake.configuration import host_planning, planning
-from pfspark.lake.configuration.directory import links_of
 from pfspark.lake.configuration.planning import OrganizationState, Plan
 from pfspark.lake.context import LakeContext, When
 from pfspark.lake.editing import name_warnings
@@ -259,6 +258,16 @@ def _blockers(context: LakeContext, lookup: Lookup, org: str, pruning: str | Non
         f"run `pfspark drain {store}` to see what it last reported"
         for store, host in host_queries.unread_stores(state, org).items()
     }
+
+
+def links_of(context: LakeContext, org: str) -> dict[tuple[str, str], JsonRecord]:
+    """Return an organization's links by site pair, without removed links."""
+    rows = {
+        (from_site, to_site): row
+        for (row_org, from_site, to_site), row in sorted(context.directory("links").items())
+        if row_org == org
+    }
+    return {pair: row for pair, row in rows.items() if (row["cost"], row["delay_s"]) != (None, None)}
 
 
 def unlinked_sites(context: LakeContext, *, org: str | None = None) -> tuple[str, ...]:

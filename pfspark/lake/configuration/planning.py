@@ -19,16 +19,7 @@ from typing import TYPE_CHECKING, Any
 
 from pfspark.config.files.properties import DEFAULT_SITE, STORE_DEFAULTS, format_property
 from pfspark.config.files.values import expect_parent
-from pfspark.config.policy import (
-    DEFAULT_PROFILE,
-    OPTIONS,
-    differences,
-    differences_text,
-    expand_groups,
-    load_profile,
-    override,
-    text_of,
-)
+from pfspark.config.policy import OPTIONS, differences, differences_text, expand_groups, load_profile, override, text_of
 from pfspark.config.resources import conf_folder
 from pfspark.errors import RefusedError, UsageError
 from pfspark.lake.configuration.host_planning import Hosting
@@ -190,7 +181,7 @@ def _plan_organization(
         with suppress(UsageError):  # an invalid policy is replaced
             overrides = differences(policy_of(entry), load_profile(entry["profile"], conf_folder()))
             is_valid = True
-    defaults = load_profile(declared.profile or (entry or {}).get("profile") or DEFAULT_PROFILE, conf_folder())
+    defaults = load_profile(declared.profile or (entry or {}).get("profile") or existing.hosting.default_profile, conf_folder())
     policy = override(defaults, ({} if prune else overrides) | dict(expand_groups(declared.options)))
     options = differences(policy, defaults)
     settings = {

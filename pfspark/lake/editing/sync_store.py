@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 import time
 import uuid
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from datetime import datetime
 from functools import partial
@@ -13,6 +13,7 @@ from functools import partial
 import pyarrow as pa
 from pyspark.sql import DataFrame
 
+from pfspark.documents.privacy import Privacy
 from pfspark.errors import UsageError
 from pfspark.lake.context import LakeContext
 from pfspark.lake.editing.block_writer import store_blocks
@@ -25,7 +26,7 @@ from pfspark.lake.submission import duplicates
 from pfspark.lake.submission.bulk import submit, writable_org
 from pfspark.lake.wrappers.recent_checks import reusing_checks
 from pfspark.model.blocks import Block, BlockList
-from pfspark.model.constants import HIERARCHY, NAME, PARENT, REMOVED, Action
+from pfspark.model.constants import HIERARCHY, NAME, PARENT, Action
 from pfspark.model.edit_rows import edit_row
 from pfspark.query.folders.related_folders import RelatedFolders
 from pfspark.query.folders.store_view import StoreView
@@ -169,13 +170,13 @@ class LakeStore(LakeAccess):
     def store_blocks(self, body: BlockList, load: Callable[[Sequence[Block]], pa.Table]) -> None:
         store_blocks(self._context, body, load, commit_bytes=COMMIT_BYTES)
 
-    def create_folders(self, parent: str, paths: Sequence[tuple[str, ...]]) -> None:
-        ensure_folders(self._context, self.org, self.name, parent, paths, None)
+    def create_folders(self, parent: str, paths: Mapping[tuple[str, ...], Privacy]) -> None:
+        ensure_folders(self._context, self.org, self.name, parent, [*paths], None, paths)
 
-    def mark_folders(self, root: str, folders: Collection[str], *, is_removed: bool) -> None:
+    def mark_folders(self, root: str, marks: Mapping[str, Mapping[str, str]]) -> None:
         batch = start_batch(self._context, self.org, self.name, [root])
-        for folder in folders:
-            batch.add(Action.SET_FOLDER, folder, {REMOVED: str(is_removed).lower()})
+        for folder, properties in marks.items():
+            batch.add(Action.SET_FOLDER, folder, properties)
         submit_batch(self._context, batch, None)
 
     def move_folders(self, folders: Collection[str], name: str, parent: str | None, *, label: str) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 import os
 from collections import Counter, defaultdict
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from datetime import UTC, datetime
 from functools import partial
 from itertools import chain
@@ -18,21 +18,33 @@ from pyspark.sql import functions as F
 
 from pfspark.content.body_transfer import COMMIT_BYTES
 from pfspark.documents import EXECUTABLE, MTIME, reading
+from pfspark.documents.export_marks import ExportMark, read_mark
 from pfspark.documents.folders import match_folders
 from pfspark.documents.walking import Tree
-from pfspark.errors import UsageError
+from pfspark.errors import LakeError, RefusedError, UsageError
 from pfspark.lake.context import LakeContext
 from pfspark.lake.editing.block_writer import store_blocks
 from pfspark.lake.editing.edits import check_edit, start_batch
 from pfspark.lake.folders import ensure_folders
-from pfspark.lake.importing.lag_warning import warn_if_behind
+from pfspark.lake.importing.catching_up import require_caught_up
 from pfspark.lake.submission import submit
 from pfspark.model import blocks
 from pfspark.model.blocks import Block, BlockList
-from pfspark.model.constants import MAX_BODY_BYTES, Action
+from pfspark.model.constants import MAX_BODY_BYTES, MAX_SYNC_DELETIONS, PARENT_UMASK, UMASK, Action
 from pfspark.model.paths import escape_name
-from pfspark.model.units import TICK
-from pfspark.query.items.documents import DIRECTORIES, ITEMS, Status, compare, current_items, is_row_batch
+from pfspark.model.round_tokens import parse_round
+from pfspark.model.units import TICK, counted
+from pfspark.query.items.documents import (
+    DIRECTORIES,
+    EXPORTED,
+    ITEMS,
+    Status,
+    compare,
+    current_items,
+    exported_versions,
+    import_batch_id,
+    is_row_batch,
+)
 from pfspark.spark.data import limits
 from pfspark.spark.data.conversion import schema_of, struct
 from pfspark.spark.data.relation import Relation
@@ -53,10 +65,13 @@ class DocumentImport:
     """The differences between a tree and a store. The driver holds the directories, and one page of files at a time."""
 
     def __init__(
-        self, context: LakeContext, tree: Tree, org: str, store: str, folder: str, left_out: Callable[[str, str], object]
-    ) -> None:
+        self, context: LakeContext, tree: Tree, org: str, store: str, folder: str, left_out: Callable[[str, str], object], *,
+        overwrite: bool, wait: bool,
+    ) -> None:  # fmt: skip
         """Compare the tree with a folder, and report the entries that cannot be imported to `left_out`."""
         self._context, self._org, self._store, self._left_out = context, org, store, left_out
+        self._privacy, mark = tree.privacy, read_mark(tree.directories[0].path)
+        self._tree_id = mark.id if mark else ""
         root = context.resolve_folder(org, store, folder)
         post = {"org": org, "store": store, "folder": root, "action": Action.POST, "properties": None}
         check_edit(context, post, folder)
@@ -71,7 +86,8 @@ class DocumentImport:
             if not entry.dead and each != root:
                 subfolders[entry.parent].append((each, entry.name))
         self._match = match = match_folders(tree, root, subfolders)
-        warn_if_behind(context, org, store, {root, *match.existing.values()})
+        if wait:
+            require_caught_up(context, org, store, {root, *match.existing.values()})
         directories = Relation.of(
             chain(
                 ({"directory": index, "folder": each, "is_complete": False} for index, each in match.existing.items()),
@@ -79,17 +95,19 @@ class DocumentImport:
             ),
             DIRECTORIES,
         )
-        items = current_items(context.current(), org, store, {*match.existing.values(), *match.complete})
+        folders = {*match.existing.values(), *match.complete}
+        items = current_items(context.current(), org, store, folders, self._tree_id, _exported(context, org, mark, folders))
         keyed = self._mapped(items, _without_row_batches, reading.add_item_keys, f"{ITEMS}, keys array<binary>")
-        self._compared = self._evaluator.run(compare(hashed.node, keyed.node, directories=directories.node))
-        self._counts, self._may_delete = Counter[str](), True
+        self._compared = self._evaluator.run(compare(hashed.node, keyed.node, directories=directories.node, overwrite=overwrite))
+        self._counts, self._deletable = Counter[str](), 0
         for row in self._evaluator.records(_totals(self._compared.node), ["directory", "status"]):
             self._counts[row["status"]] += row["files"]
+            self._deletable += row["deletable"]
             if row["status"] == Status.NEW and (target := match.existing.get(row["directory"])):
                 label = self._view.path(target) or target
                 self._view.validate({**post, "folder": target}, label, lambda: ". Add one with `pfspark replica add`.")
         self._report_problems(self._compared)
-        if self._counts[Status.CHANGED]:  # an import has no base, so an old copy of a file would replace later edits unnoticed
+        if self._counts[Status.CHANGED]:
             for row in self._evaluator.records(_reverted(self._compared.node), ["path"]):
                 logger.warning(
                     "Reverted: %s has an earlier content of item %s, and replaces its current version.",
@@ -102,8 +120,22 @@ class DocumentImport:
         return {
             "posted": counts[Status.NEW], "modified": counts[Status.CHANGED],
             "known": counts[Status.KNOWN] + counts[Status.OUTDATED], "missing": counts[Status.MISSING],
-            "deleted": counts[Status.MISSING] if delete and self._may_delete else 0, "unkept": counts[Status.UNKEPT],
+            "deleted": self._deletable if delete else 0, "unkept": counts[Status.UNKEPT],
         }  # fmt: skip
+
+    def check_deletions(self, limit: int | None) -> None:
+        """Raise RefusedError if so many files are missing that the tree may be the wrong one, or a volume that is not mounted."""
+        files = self._counts.total() - self._counts[Status.MISSING]
+        if self._deletable > max(files, limit if limit is not None else MAX_SYNC_DELETIONS if files else 0):
+            raise RefusedError(
+                f"The import would delete {counted(self._deletable, 'item')}, but the directory has {counted(files, 'file')}. "
+                f"Nothing was changed. Check the path and its mounts. If the files are gone, add --max-delete {self._deletable}."
+            )
+        if spared := self._counts[Status.MISSING] - self._deletable:
+            logger.warning(
+                "Not deleting %s whose current version did not come from this directory. To delete such items too, add "
+                "--overwrite.", counted(spared, "item"),
+            )  # fmt: skip
 
     def differences(self) -> Iterator[tuple[str, str]]:
         """Yield the path in the lake and the status of each file or item that is not known or unkept."""
@@ -124,15 +156,20 @@ class DocumentImport:
         )
         new_files = self._counts[Status.NEW]
         self._report_problems(loaded)  # files that became unreadable after they were hashed
-        if delete and self._counts[Status.MISSING] and self._counts[Status.NEW] < new_files:
+        if delete and self._deletable and self._counts[Status.NEW] < new_files:
             logger.warning("Nothing is deleted, because a new file that could not be read may be a moved one. Import again.")
-            self._may_delete = False
-        missing = self._with_status(*[Status.MISSING] * (delete and self._may_delete))
-        folders = Relation.of(({"directory": index, "folder": each} for index, each in self._create_folders(at)), DIRECTORIES)
+            self._deletable = 0
+        missing = self._with_status(*[Status.MISSING] * (delete and self._deletable > 0))
+        created = self._create_folders(at)
+        folders = Relation.of(
+            ({"directory": index, "folder": each, "parent_umask": self._privacy[index].effective} for index, each in created),
+            "directory int, folder string, parent_umask int",
+        )
         if not (loaded.is_empty and missing.is_empty):
             clock = Relation.of([{"now": at or datetime.now(UTC)}], "now timestamp")
             edits = evaluator.plan(_edits(loaded.node, missing.node, folders=folders.node, clock=clock.node))
-            submit(self._context, edits.frame(evaluator.spark), self._store, org=self._org, at=at, names_stored_bodies=True)
+            rows, batch_id = edits.frame(evaluator.spark), import_batch_id(self._tree_id)
+            submit(self._context, rows, self._store, batch_id=batch_id, org=self._org, at=at, names_stored_bodies=True)
 
     def _store_large_file(self, row: dict[str, Any]) -> dict[str, Any]:
         """Store the blocks of a file from the executors. Return its `reading.LOADED` row, which may have a `problem`."""
@@ -155,7 +192,8 @@ class DocumentImport:
         for index, (anchor, relative) in self._match.new.items():
             by_anchor[anchor][index] = relative
         for anchor, paths in by_anchor.items():
-            created = ensure_folders(self._context, self._org, self._store, anchor, [*paths.values()], at)
+            privacy = {relative: self._privacy[index] for index, relative in paths.items()}
+            created = ensure_folders(self._context, self._org, self._store, anchor, [*privacy], at, privacy)
             yield from ((index, created[relative]) for index, relative in paths.items())
 
     def _with_status(self, *statuses: Status) -> Relation:
@@ -209,6 +247,16 @@ class DocumentImport:
             self._counts[Status.UNKEPT] += 1
 
 
+def _exported(context: LakeContext, org: str, mark: ExportMark | None, folders: Collection[str]) -> Relation:
+    """Return the versions with which a tree was exported, if this lake still has that round."""
+    try:
+        if mark and (token := parse_round(mark.token)):
+            return exported_versions(context.lookup(token, org), org, mark.store, folders)
+    except (LakeError, UsageError) as error:
+        logger.info("The tree was exported from another lake, or from a round that is no longer retained: %s", error)
+    return Relation.of((), EXPORTED)
+
+
 def _without_row_batches(items: DataFrame) -> DataFrame:
     return items.where(~is_row_batch(F.map_keys("properties")))
 
@@ -227,9 +275,10 @@ def _sizes(files: DataFrame) -> DataFrame:
     return files.agg(F.count("*").alias("files"), F.sum(size).alias("bytes"), F.max(size).alias("largest"))
 
 
-@rule(like="edited", adds="hash string, blocks array<string>, mtime string, is_executable boolean")
+@rule(like="edited", adds="hash string, blocks array<string>, mtime string, is_executable boolean, umask int")
 def _large_files(edited: DataFrame, *, hashed: DataFrame) -> DataFrame:
-    return edited.join(hashed.where("blocks is not null").select("path", "hash", "blocks", "mtime", "is_executable"), "path")
+    large = hashed.where("blocks is not null")
+    return edited.join(large.select("path", "hash", "blocks", "mtime", "is_executable", "umask"), "path")
 
 
 @rule(amends="files", needs=("files", "others"))
@@ -237,9 +286,11 @@ def _except_files(files: DataFrame, *, others: DataFrame) -> DataFrame:
     return files.join(others, "path", "left_anti")
 
 
-@rule("directory int, status string, files bigint")
+@rule("directory int, status string, files bigint, deletable bigint")
 def _totals(compared: DataFrame) -> DataFrame:
-    return compared.groupBy("directory", "status").agg(F.count("*").alias("files"))
+    return compared.groupBy("directory", "status").agg(
+        F.count("*").alias("files"), F.count_if("is_replaceable").alias("deletable")
+    )
 
 
 @rule("path binary, item string")
@@ -253,23 +304,30 @@ def _problems(files: DataFrame) -> DataFrame:
 
 
 @rule(
-    "action string, folder string, item string, name string, body binary, hash string, size bigint, "
+    "action string, folder string, item string, base string, name string, body binary, hash string, size bigint, "
     "properties map<string,string>, at timestamp"
 )
 def _edits(files: DataFrame, missing: DataFrame, *, folders: DataFrame, clock: DataFrame) -> DataFrame:
-    """Return the rows for `submit`. A new version keeps the name and the other properties of its item."""
+    """Return the rows for `submit`. A new version keeps the name and the other properties of its item.
+
+    Its `base` protects a version that arrives before a round ingests it.
+    """
     is_new = F.col("item").isNull()
     earlier = F.coalesce("properties", F.create_map().cast("map<string,string>"))
-    others = F.map_filter(earlier, lambda name, _: ~name.isin(MTIME, EXECUTABLE))
+    others = F.map_filter(earlier, lambda name, _: ~name.isin(MTIME, EXECUTABLE, UMASK, PARENT_UMASK))
     executable = F.when(F.col("is_executable") | F.map_contains_key(earlier, EXECUTABLE), F.col("is_executable").cast("string"))
-    of_file = F.map_filter(F.create_map(F.lit(MTIME), "mtime", F.lit(EXECUTABLE), executable), lambda _, value: value.isNotNull())
-    written = files.where("problem is null").join(F.broadcast(folders.select("directory", "folder")), "directory")
+    umasks = (
+        part for each in (UMASK, PARENT_UMASK) for part in (F.lit(each), F.when(F.col(each) > 0, F.format_string("%03o", each)))
+    )
+    of_file = F.create_map(F.lit(MTIME), "mtime", F.lit(EXECUTABLE), executable, *umasks)
+    written = files.where("problem is null").join(F.broadcast(folders), "directory")
     written = written.select(
-        F.when(is_new, Action.POST).otherwise(Action.MODIFY).alias("action"), "folder", "item", "body", "hash", "size",
+        F.when(is_new, Action.POST).otherwise(Action.MODIFY).alias("action"), "folder", "item", "base", "body", "hash", "size",
         F.when(is_new, F.col("name")).alias("name"), "pending_at",
-        F.map_concat(others, of_file).alias("properties"),
+        F.map_concat(others, F.map_filter(of_file, lambda _, value: value.isNotNull())).alias("properties"),
     )  # fmt: skip
-    deletions = missing.select(F.lit(str(Action.DELETE)).alias("action"), "folder", "item", "pending_at")
+    deletions = missing.where("is_replaceable").select("folder", "item", "base", "pending_at")
+    deletions = deletions.withColumn("action", F.lit(str(Action.DELETE)))
     edits = written.unionByName(deletions, allowMissingColumns=True).crossJoin(F.broadcast(clock))
     # An edit must follow the pending edits of its item, even if they have the same time or a later one.
     return edits.withColumn("at", F.when(F.col("pending_at") >= F.col("now"), F.col("pending_at") + F.lit(TICK)))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import os
 import sqlite3
 import time
@@ -21,7 +22,7 @@ from pfspark.lake.context import LakeContext, When
 from pfspark.lake.editing.edit_writer import append_edits
 from pfspark.lake.editing.edits import check_edit, start_batch, submissions
 from pfspark.lake.folders import ensure_folders
-from pfspark.lake.importing.lag_warning import warn_if_behind
+from pfspark.lake.importing.catching_up import require_caught_up
 from pfspark.lake.importing.mail_history import earlier_keys, stable_names
 from pfspark.mail import mail_ids
 from pfspark.model.constants import Action
@@ -29,6 +30,8 @@ from pfspark.model.paths import escape_name, slash_path
 
 if TYPE_CHECKING:
     from pfspark.mail.selection import Counts, Request
+
+logger = logging.getLogger(__name__)
 
 LOCAL_BATCH_BYTES = 64 * 2**20
 Progress = Callable[[int, int], object]
@@ -53,6 +56,7 @@ class Imports:
         include_deleted: bool = False,
         dry_run: bool = False,
         per_folder: Callable[[str, dict[str, int]], object] | None = None,
+        wait: bool = True,
     ) -> dict[str, int]:
         """Post the messages in mail files and directory trees to a folder, creating subfolders as needed.
 
@@ -67,10 +71,12 @@ class Imports:
             progress: Called with the completed and total amount of input.
             org: Organization name. Optional if the lake has only one.
             at: Time of the edit. Defaults to the system time.
-            left_out: Called with the file and reason for everything counted as `unkept` or `incomplete`.
+            left_out: Called with the file and reason for everything counted as `unkept` or `incomplete`. The default logs a
+                warning.
             include_deleted: Also import messages that the mail client flagged as deleted.
             dry_run: Count the messages without changing the lake.
             per_folder: Called at the end with the path and counts of each folder, parents first.
+            wait: Refuse the import at a host that is behind its peers. With False, deleted mail can come back.
 
         Returns:
             Message counts under the keys `posted`, `known` (already imported) and `unkept` (too large or unreadable).
@@ -80,7 +86,7 @@ class Imports:
         Raises:
             UsageError: If the organization, store or folder is unknown, or a path cannot be read.
             MailError: If an input cannot be read as mail.
-            RefusedError: If the store is retired or has no replica of the folder. Nothing is imported.
+            RefusedError: If the store is retired, has no replica of the folder or is behind. Nothing is imported.
         """
         # Imported here so that other commands do not load the mail parsers.
         from pfspark.mail.discovery import discover
@@ -93,7 +99,8 @@ class Imports:
         folders = list(dict.fromkeys([(), *discovered.folders]))
         mail_folders = list(dict.fromkeys(source.folder for source in discovered.sources))
         targets = _existing_targets(context, org, store, folder, mail_folders)
-        warn_if_behind(context, org, store, targets.values())
+        if wait:
+            require_caught_up(context, org, store, targets.values())
         posting = None
         if not dry_run:
             if folders[1:]:
@@ -107,7 +114,7 @@ class Imports:
             )
         names_by_folder = stable_names(context, org, targets.values())
         names = {each: names_by_folder[targets[each]] if each in targets else _path(folder, each) for each in mail_folders}
-        report = left_out or (lambda file, reason: None)
+        report = left_out or log_omission
         for file, reason in discovered.unreadable:
             report(file, reason)
         import_messages = _import_locally if context.tables.writer.appends_without_spark else _import_with_spark
@@ -117,6 +124,11 @@ class Imports:
             for each in folders:
                 per_folder(_path(folder, each), _result(counts[each]))
         return _result(sum(counts.values(), Counter(unkept=len(discovered.unreadable))))
+
+
+def log_omission(file: str, reason: str) -> None:
+    """Report a file that an import has left out, for a caller without `left_out`."""
+    logger.warning("Not imported in full: %s (%s)", file, reason)
 
 
 def _existing_targets(

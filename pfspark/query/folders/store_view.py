@@ -18,6 +18,7 @@ from typing import Any
 
 import pyarrow as pa
 
+from pfspark.documents.privacy import Privacy
 from pfspark.errors import RefusedError
 from pfspark.model import paths
 from pfspark.model.constants import (
@@ -26,9 +27,11 @@ from pfspark.model.constants import (
     NAME,
     OF_REPLICATE,
     PARENT,
+    PARENT_UMASK,
     REMOVED,
     REPLICA_PREFIX,
     ROOT,
+    UMASK,
     WHOLE_OBJECT,
     Action,
     Listing,
@@ -63,6 +66,8 @@ class Folder:
     """Whether a sync has marked it as removed."""
     of_replicate: dict[str, str] = field(default_factory=dict)
     """The properties that `replicate` has given it for its own use."""
+    privacy: Privacy = field(default_factory=Privacy)
+    """Whom its directory keeps out at some site."""
 
     def listed_after(self, properties: Mapping[str, str]) -> set[str]:
         """Return the stores that are listed after an edit. A fallback does not stay listed beside another store."""
@@ -93,6 +98,7 @@ class StoreView:
                 properties=properties_of(properties[each]),
                 is_removed=properties[each].get(REMOVED) == "true",
                 of_replicate=_of_replicate(properties[each]),
+                privacy=Privacy.of(properties[each]),
             )
             for each, is_dead in rows_of("hierarchy", "folder", "dead")
         }
@@ -258,6 +264,7 @@ class StoreView:
         folder.properties |= properties_of(properties)
         folder.of_replicate |= _of_replicate(properties)
         folder.is_removed = properties[REMOVED] == "true" if REMOVED in properties else folder.is_removed
+        folder.privacy = Privacy.of({**folder.privacy.properties(), **properties})
         if listed := folder.listed_after(properties):
             folder.listed, folder.is_fallback = listed, False
         folder.is_open = self.store in folder.listed
@@ -303,7 +310,8 @@ def properties_of(properties: Mapping[str, str]) -> dict[str, str]:
     return {
         name: value
         for name, value in properties.items()
-        if name not in (NAME, PARENT, REMOVED) and not name.startswith((REPLICA_PREFIX, WHOLE_OBJECT, OF_REPLICATE))
+        if name not in (NAME, PARENT, REMOVED, UMASK, PARENT_UMASK)
+        and not name.startswith((REPLICA_PREFIX, WHOLE_OBJECT, OF_REPLICATE))
     }
 
 

@@ -41,6 +41,7 @@ class Peer(WithAliases):
         their_record: What the peer's ledger records about this lake.
         unread_after: The round after which the peer's messages are unread.
         error: Why its messages cannot be pulled, with the next step.
+        profile: The profile of its organization, or None if it is unreachable.
         differences: The parts of its policy and directory that differ from this lake's.
         is_ahead: Whether the peer has read rounds that this lake has lost, so that new incarnations must start.
         knows_another_lake: Whether the peer has read another lake under this host's name.
@@ -62,6 +63,7 @@ class Peer(WithAliases):
     knows_another_lake: bool = False
     is_retired: bool = False
     is_postponed: bool = False
+    profile: str | None = None
 
     @property
     def has_copies(self) -> bool:
@@ -117,7 +119,10 @@ class Peer(WithAliases):
         if not self.differences or self.is_retired:
             return None
         listed = ", ".join([*self.differences[:5], *["…"] * (len(self.differences) > 5)])
-        return f"Host {self.host} is configured differently ({listed}). Run `pfspark apply` with the same file at every host."
+        advice = f"Host {self.host} is configured differently ({listed}). Run `pfspark apply` with the same file at every host."
+        if any(each.startswith("option ") for each in self.differences):  # a file without a profile leaves each lake its own
+            return f"{advice} Name the `profile` in that file; {self.host} has {self.profile}."
+        return advice
 
 
 class PeerReader:
@@ -192,7 +197,8 @@ class PeerReader:
 
     def _validate_peer(self, peer: Peer, ledger: PeerLedger, hosts: Hosts, entries: TablesByName | None) -> Peer:
         """Check a peer's identity, and each lake's cursor against the other's ledger."""
-        names = {row["org"]: row["host"] for row in ledger.entries["organizations"].to_pylist()}
+        organizations = {row["org"]: row for row in ledger.entries["organizations"].to_pylist()}
+        names = {org: row["host"] for org, row in organizations.items()}
         if names.get(peer.org) != peer.host:
             actual = f"is host {names[peer.org]}" if names.get(peer.org) else f"is not a host of organization {peer.org!r}"
             return unreachable(peer, f"the lake there {actual}")
@@ -202,6 +208,7 @@ class PeerReader:
             snapshot=ledger.snapshot,
             position=Cursor(ledger.digests.get(1, ""), row.round, row.digest),
             their_record=cursors.peer_record(row.cursors, peer.org, hosts.local),
+            profile=organizations[peer.org]["profile"],
             differences=tuple(_differences(peer.org, entries, ledger.entries)) if entries else (),
         )
         return self._check_their_cursor(_check_our_cursor(peer, ledger.digests), hosts, ledger.digests)

@@ -20,6 +20,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import NamedTuple
 
+from pfspark.config import file_modes
 from pfspark.errors import LakeError
 from pfspark.model.schemas import OPTIONAL_TABLES
 from pfspark.storage.delta.delta_log import LAST_CHECKPOINT, LOG, SYNCED, Log, hinted_checkpoint, list_names, read_commit, size_of
@@ -59,11 +60,14 @@ class FileCopy:
     target: Path
 
     def prepare(self) -> bool:
-        """Create the target. Return False unless it is new or empty, or holds a complete or an interrupted backup."""
+        """Create the target as a new lake. Return False unless it is empty, or holds a complete or an interrupted backup."""
         names = {*os.listdir(self.target)} if self.target.exists() else set()
-        if names - {WRITER_LOCK, APPEND_LOCK, "lost+found"} and names.isdisjoint({BACKUP, BACKUP_STAGED, BACKUP_READY}):
+        if names & {BACKUP, BACKUP_STAGED, BACKUP_READY}:
+            return True
+        if names - {WRITER_LOCK, APPEND_LOCK, "lost+found"}:
             return False
-        durability.make_directory(self.target)
+        durability.make_directory(self.target, file_modes.OWNER)
+        file_modes.require_private(self.target)
         return True
 
     def previous(self) -> Manifest | None:

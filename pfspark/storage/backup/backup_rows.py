@@ -37,7 +37,6 @@ def prepare(source: Tables, target: Tables, identity: str) -> bool:
     if not target.log.exists(LEDGER):
         if any(target.log.exists(name) for name in TABLES):
             return False
-        copy_access.create_backup_directory(source, target)
         table_creation.prepare_location(target)
         table_creation.create_like(target, LEDGER, source, {SOURCE_PROPERTY: identity})
     if target.log.properties(LEDGER).get(SOURCE_PROPERTY) != identity:

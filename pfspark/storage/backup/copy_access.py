@@ -11,12 +11,6 @@ from pfspark.storage.backends.backend import Backend
 logger = logging.getLogger(__name__)
 
 
-def create_backup_directory(source: Backend, target: Backend) -> None:
-    """Create the directory for the backup of a remote lake, so that it cannot inherit `SHARED_WITH_SPARK` from its parent."""
-    if not source.access.follows_file_modes:
-        target.access.create_private()
-
-
 def restrict_backup(source: Backend, target: Backend, *, is_new: bool = False) -> None:
     """Restrict the directories that a backup has so far. Call this before they get data.
 

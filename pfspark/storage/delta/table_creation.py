@@ -96,6 +96,7 @@ def _retention_for(history: timedelta) -> dict[str, str]:
 def create_like(tables: Backend, name: str, model: Backend, extra_properties: Mapping[str, str]) -> None:
     """Create an empty table with the history retention of the ledger of `model`."""
     _create(tables, name, {**retention(model), **extra_properties})
+    tables.access.protect([name])
 
 
 def retain_versions(tables: Backend, name: str) -> None:
@@ -171,6 +172,7 @@ def add_tables(tables: Backend, names: Iterable[str]) -> None:
         for name in missing:
             tables.hook(f"before creating {name}")
             _create(tables, name, properties)
+        tables.access.protect(missing)
 
 
 def name_taken(tables: Backend, name: str) -> LakeError:
@@ -247,7 +249,8 @@ def _require_empty(tables: Backend, name: str, create_error: PySparkException) -
 
 
 def prepare_location(tables: Backend) -> None:
-    """Create the directory or schema of a new lake. Raise `LakeError` if it holds a lake or other data."""
+    """Create the directory or schema of a new lake. Raise `LakeError` if it holds a lake or other data, or is temporary."""
+    tables.location.require_persistent()
     tables.files.discard_interrupted_init()
     if _has_ledger(tables):
         raise LakeError(f"A lake already exists at {tables.where}. Use it, or choose another location.")

@@ -91,10 +91,10 @@ def record_synced(table: Path, version: int) -> None:
         logger.info("Could not record the synced version of %s: %r", table, error)
 
 
-def make_directory(path: Path) -> None:
-    """Create a directory with its missing parents, and sync their entries."""
+def make_directory(path: Path, mode: int = 0o777) -> None:
+    """Create a directory with its missing parents, and sync their entries. The `mode` does not apply to the parents."""
     missing = [each for each in (path, *path.parents) if not each.exists()]
-    path.mkdir(parents=True, exist_ok=True)
+    path.mkdir(mode, parents=True, exist_ok=True)
     flush(each.parent for each in missing)
 
 

@@ -12,6 +12,9 @@ import sys
 from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple
 
+from pfspark.config.file_modes import ACCESS_ACL, DEFAULT_ACL
+from pfspark.documents.privacy import read_umask, umask_for
+
 logger = logging.getLogger(__name__)
 
 REFUSALS = (errno.EPERM, errno.EACCES, errno.ENOTSUP, errno.EOPNOTSUPP, errno.ENOSYS, errno.EINVAL)
@@ -19,7 +22,7 @@ REFUSALS = (errno.EPERM, errno.EACCES, errno.ENOTSUP, errno.EOPNOTSUPP, errno.EN
 _NFS4_ACL = "system.nfs4_acl"
 _NFS4_ENTRY = struct.Struct(">12xI")
 """The type, flags and mask of an entry, and the length of the principal that follows (RFC 7530, `nfsace4`)."""
-_ACLS = ("system.posix_acl_access", "system.posix_acl_default", _NFS4_ACL, "security.NTACL", "user.NTACL")
+_ACLS = (ACCESS_ACL, DEFAULT_ACL, _NFS4_ACL, "security.NTACL", "user.NTACL")
 _LABELS = ("security.selinux", "security.SMACK64")
 """The extended attributes that control access. Of the others, only `user.*` is copied: the rest vouch for the old content."""
 
@@ -31,6 +34,25 @@ class AccessError(OSError):
         remedy = f"Give the sync the capability {capability} or, on a mounted share, run it on the file server"
         problem = f"its {part} cannot be kept, which would change who may use it"
         super().__init__(errno.EPERM, f"{problem}. {remedy} (see `pfspark docs directories`)")
+
+
+class Restriction(NamedTuple):
+    """The permissions that a new file or directory does not get, and those of them that no directory above it makes harmless."""
+
+    denied: int = 0
+    harmful: int = 0
+
+    def check(self, descriptor: int) -> None:
+        """Raise OSError if a new file or directory admits too many users, as on a mount that gives all files one mode."""
+        if self.harmful and self.harmful & ~read_umask(descriptor):
+            raise OSError(
+                errno.EPERM,
+                "it is private at its source, but this file system would let other users read it. Restrict the mode of the "
+                "mount or of a directory above it, or exclude it",
+            )
+
+
+UNRESTRICTED = Restriction()
 
 
 class Access(NamedTuple):
@@ -57,6 +79,14 @@ class Access(NamedTuple):
     def openness(self) -> tuple[int, int]:
         """The rights of everybody and those of the group."""
         return self.mode & 0o007, self.mode & 0o070
+
+    def umask(self, file_type: int) -> int:
+        """Return whom a file or directory with this access keeps out, as `Privacy` expresses that."""
+        return umask_for(file_type | self.mode, self.attributes.get(ACCESS_ACL))
+
+    def restricted(self, restriction: Restriction, file_type: int) -> Access:
+        """Return this access without the denied permissions. If it is private enough, an ACL keeps its named users."""
+        return self._replace(mode=self.mode & ~(restriction.denied & ~self.umask(file_type)))
 
     def to_json(self) -> dict[str, Any]:
         """Return a value to store. It has only the attributes that control access, because others may hold users' data."""

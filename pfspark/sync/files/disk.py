@@ -20,7 +20,7 @@ from pfspark.model.blocks import Block, BlockList
 from pfspark.storage.disk_space import shortage
 from pfspark.storage.recovery.durability import flush_descriptor
 from pfspark.sync.files import in_use
-from pfspark.sync.files.access import Access, attempt
+from pfspark.sync.files.access import UNRESTRICTED, Access, Restriction, attempt
 from pfspark.sync.files.mounts import Mounts
 from pfspark.sync.files.paths import file_name, is_cache, temporary_name
 
@@ -67,6 +67,7 @@ class Content(NamedTuple, Generic[Body]):
     body: Body
     mtime_ns: int | None
     is_executable: bool | None
+    umask: int = 0
 
 
 class Expected(NamedTuple):
@@ -125,7 +126,7 @@ class Disk:
         body = content["body"]
         if digest not in (None, found := body.hash if isinstance(body, BlockList) else hashlib.sha256(body).hexdigest()):
             raise ChangedError
-        return Content(body, int(content["mtime"]), content["is_executable"]), found
+        return Content(body, int(content["mtime"]), content["is_executable"], content["umask"]), found
 
     def _wait_until_settled(self, directory: int, name: bytes, stamp: str, changed_at: float) -> None:
         """Raise GrowingError if a file that has just changed does so again. All files of a pass share one wait."""
@@ -146,11 +147,13 @@ class Disk:
             return [read_block(file, each) for each in blocks]
 
     def write(
-        self, directory: int, name: bytes, content: Content[bytes | Stream], replaced: Expected | None, access: Access | None
-    ) -> str | None:
+        self, directory: int, name: bytes, content: Content[bytes | Stream], replaced: Expected | None, access: Access | None,
+        restriction: Restriction = UNRESTRICTED,
+    ) -> str | None:  # fmt: skip
         """Write a file, and return its stamp, or None if it was changed at once.
 
         A file that is `replaced` keeps its access. A new one gets `access`, or else what the umask and default ACLs give.
+        The `restriction` applies to all of them.
         """
         body = content.body
         if isinstance(body, Stream) and (cause := shortage(directory, body.size, "the disk")):
@@ -160,10 +163,10 @@ class Disk:
             if replaced:
                 old, check = stack.enter_context(self._claimed(directory, name, replaced))
                 access = Access.of(old.fileno())
+            access = access and access.restricted(restriction, stat.S_IFREG)
             mode = access.initial_mode if access else 0o777 if content.is_executable else 0o666
-            file, temporary = stack.enter_context(
-                temporary_file(directory, body if isinstance(body, bytes) else _checked(body.blocks, check), mode)
-            )
+            parts = body if isinstance(body, bytes) else _checked(body.blocks, check)
+            file, temporary = stack.enter_context(temporary_file(directory, parts, mode, restriction))
             if content.mtime_ns is not None:
                 attempt(os.utime, file, ns=(content.mtime_ns, content.mtime_ns))
             if access:
@@ -237,15 +240,17 @@ class Disk:
             with open_regular(file_name(name), descriptor) as file:
                 return Access.of(file.fileno())
 
-    def make_directory(self, directory: str, access: Access | None) -> None:
-        """Create a directory whose parent exists. It gets its name only once it has the `access`."""
+    def make_directory(self, directory: str, access: Access | None, restriction: Restriction = UNRESTRICTED) -> None:
+        """Create a directory whose parent exists. It gets its name only once it has the `access`, within the `restriction`."""
         parent, _, name = directory.rpartition("/")
         with self.changing(parent) as descriptor:
-            if access is None:
+            if access is None and not restriction.denied:
                 os.mkdir(file_name(name), dir_fd=descriptor)
                 return
-            with temporary_directory(descriptor, 0o700) as (new, temporary):
-                access.apply(new)
+            with temporary_directory(descriptor, 0o700 if access else 0o777 & ~restriction.denied) as (new, temporary):
+                if access:
+                    access.restricted(restriction, stat.S_IFDIR).apply(new)
+                restriction.check(new)
                 _rename(descriptor, temporary, descriptor, file_name(name))
 
     def remove_directory(self, directory: str) -> None:
@@ -274,11 +279,16 @@ def _checked(parts: Iterable[bytes], check: Callable[[], None]) -> Iterator[byte
 
 
 @contextmanager
-def temporary_file(directory: int, body: bytes | Iterable[bytes], mode: int) -> Iterator[tuple[int, bytes]]:
+def temporary_file(
+    directory: int, body: bytes | Iterable[bytes], mode: int, restriction: Restriction = UNRESTRICTED
+) -> Iterator[tuple[int, bytes]]:
     """Yield the descriptor and name of a new file, which is removed unless the block renames it."""
     name = temporary_name()
     try:
-        with open(os.open(name, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode, dir_fd=directory), "wb") as file:
+        with open(
+            os.open(name, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode & ~restriction.denied, dir_fd=directory), "wb"
+        ) as file:
+            restriction.check(file.fileno())
             file.writelines([body] if isinstance(body, bytes) else body)
             file.flush()
             yield file.fileno(), name

@@ -14,8 +14,9 @@ import pyarrow as pa
 
 from pfspark.documents import EXECUTABLE, MTIME
 from pfspark.documents.names import file_names, item_name, unescape_item_name
+from pfspark.documents.privacy import Privacy
 from pfspark.model.blocks import Block, BlockList
-from pfspark.model.constants import Action
+from pfspark.model.constants import PARENT_UMASK, UMASK, Action
 from pfspark.model.edit_rows import EditRow, edit_row, resolution_rows
 from pfspark.model.output_schemas import JsonRecord
 from pfspark.spark.data import limits
@@ -25,6 +26,8 @@ from pfspark.sync.control.activity import Event
 from pfspark.sync.files import plan
 from pfspark.sync.files.comparison import Comparison
 from pfspark.sync.files.disk import Content, Disk
+from pfspark.sync.files.enclosures import Enclosures
+from pfspark.sync.files.paths import ROOT
 from pfspark.sync.tree import sources
 from pfspark.sync.tree.decisions import KEY, Decision, ItemRef, Shown, SyncAction
 from pfspark.sync.tree.deletions import deletion_edit
@@ -40,6 +43,7 @@ class Edits:
 
     def __init__(self, sync: SyncPass, disk: Disk, comparison: Comparison) -> None:
         self._sync, self._disk, self._comparison = sync, disk, comparison
+        self._enclosures = Enclosures(disk)
         self._successors: dict[tuple[str, str], ItemRef] = {}
         """The item that has taken over each version of a split conflict, by folder and version."""
         self._replaced_sources: set[str | None] = set()
@@ -112,7 +116,9 @@ class Edits:
         for row, content in batch:
             is_new, stored = row["action"] == SyncAction.POST, {"hash": row["hash"], "size": _size(content)}
             edit, *deletions = [self._post(row)] if is_new else self._modification(row)
-            edits += [edit | stored | {"properties": _properties(() if is_new else row["properties"] or (), content)}, *deletions]
+            privacy = Privacy(content.umask, self._enclosures.privacy(sync.active[row["pair"]].name or ROOT).effective)
+            properties = _properties(() if is_new else row["properties"] or (), content, privacy)
+            edits += [edit | stored | {"properties": properties}, *deletions]
             records.append(row | {"uid": None, "edit_id": edit["edit_id"], "records": None})
             if isinstance(content.body, bytes):
                 bodies[row["hash"]] = stored | {"body": content.body, "at": now}
@@ -185,8 +191,9 @@ def _size(content: FileContent) -> int:
     return content.body.size if isinstance(content.body, BlockList) else len(content.body)
 
 
-def _properties(earlier: Iterable[tuple[str, str]], content: FileContent) -> list[tuple[str, str]]:
-    properties = {**dict(earlier), MTIME: str(content.mtime_ns)}
+def _properties(earlier: Iterable[tuple[str, str]], content: FileContent, privacy: Privacy) -> list[tuple[str, str]]:
+    kept = {name: value for name, value in earlier if name not in (UMASK, PARENT_UMASK)}
+    properties = {**kept, **privacy.properties(), MTIME: str(content.mtime_ns)}
     if content.is_executable or EXECUTABLE in properties:
         properties[EXECUTABLE] = str(content.is_executable).lower()
     return sorted(properties.items())

@@ -135,7 +135,8 @@ class Files(Entries):
         """Write files, in batches that share their commits."""
         sync = self._sync
         writable = sync.lookup.where(actions, pair=[pair.id for pair in sync.active.values() if pair.name])
-        writes = sync.evaluator.run(plan.writes(writable.node, named=self._comparison.named.node))
+        named, versions = self._comparison.named.node, self._comparison.versions.node
+        writes = sync.evaluator.run(plan.writes(writable.node, named=named, versions=versions))
         threshold, done = blocks.LAYOUT.threshold, 0
         small = sync.evaluator.run(writes.where(lambda column: column("size") <= threshold).node)
         large = sync.evaluator.run(writes.where(lambda column: column("size") > threshold).node)
@@ -167,9 +168,8 @@ class Files(Entries):
         def write(directory: int, row: plan.Write) -> None:
             content = Content(row["body"], row["mtime_ns"], row["is_executable"])
             replaced = Expected(row["replaced_stamp"], row["replaced_hash"]) if row["is_present"] else None
-            row["stamp"] = self._disk.write(
-                directory, file_name(row["identity"]), content, replaced, self._originals.of_file(row)
-            )
+            access, restriction = self._originals.of_file(row), self._originals.file_restriction(row)
+            row["stamp"] = self._disk.write(directory, file_name(row["identity"]), content, replaced, access, restriction)
 
         sync, batch = self._sync, [row for row in batch if not self._edits.has_replaced(row)]
         sync.intend(batch)

@@ -1,6 +1,6 @@
 """Find the local original of each file and directory that a pass creates, so that it gets the same access.
 
-Access is not replicated, and a move arrives as a new item and a deletion. The original of a new file is therefore inferred:
+Modes are not replicated, and a move arrives as a new item and a deletion. The original of a new file is therefore inferred:
 
 1. A file takes after one with the same content, preferably one that this pass removes.
 2. A conflict copy takes after the file without its suffix. So does another file with a suffix, if its content is new.
@@ -8,6 +8,8 @@ Access is not replicated, and a move arrives as a new item and a deletion. The o
 4. What returns to a place takes after what was there, unless that would give it more access.
 
 An original may be gone by then, because a user removed it or the deletion arrived first. `AccessHistory` still has its access.
+
+What is new to this site is also restricted to the privacy of its source. What it already had keeps its access.
 """
 
 from __future__ import annotations
@@ -16,19 +18,25 @@ import hashlib
 import logging
 import os
 import re
+import stat
 from collections import Counter, defaultdict
 from collections.abc import Collection, Sequence
 from itertools import takewhile
 
 from pfspark.documents.names import CONFLICT_PATTERN, SUFFIX_PATTERN, item_name
+from pfspark.documents.privacy import Privacy
+from pfspark.model.constants import PARENT_UMASK, UMASK
 from pfspark.spark.data.relation import Relation
-from pfspark.sync.files.access import Access
+from pfspark.sync.files.access import UNRESTRICTED, Access, Restriction
 from pfspark.sync.files.access_history import AccessHistory
 from pfspark.sync.files.disk import Disk, temporary_directory
+from pfspark.sync.files.enclosures import Enclosures
 from pfspark.sync.files.listing import Listing
 from pfspark.sync.files.paths import ROOT, directory_name, folder_path, upward
 from pfspark.sync.files.places import Place, Places, with_ancestors
+from pfspark.sync.files.plan import Write
 from pfspark.sync.tree.decisions import Decision, SyncAction
+from pfspark.sync.tree.folders import FolderTree
 from pfspark.sync.tree.survey import FolderPath, Pair, Survey
 from pfspark.sync.tree.sync_pass import SyncPass
 
@@ -43,11 +51,15 @@ _SUFFIX = re.compile(rf" \([^()]+{SUFFIX_PATTERN}(?=[^()]*\Z)")
 class Originals:
     """The originals of one pass."""
 
-    def __init__(self, sync: SyncPass, disk: Disk, listing: Listing, survey: Survey, history: AccessHistory) -> None:
-        self.history = history
+    def __init__(
+        self, sync: SyncPass, disk: Disk, listing: Listing, survey: Survey, history: AccessHistory, folders: FolderTree
+    ) -> None:
+        self.history, self._folders, self._enclosures = history, folders, Enclosures(disk)
         self._sync, self._disk, self._listing, self._survey = sync, disk, listing, survey
         self._files: dict[tuple[str, str], Place] = {}
         """The original of each new file, by pair and name."""
+        self._guessed: set[tuple[str, str]] = set()
+        """The new files that may be unrelated to their originals."""
         self._former: dict[tuple[str, str], Place] = {}
         """The removed file whose name a new file has, apart from suffixes."""
         self._directories: dict[FolderPath, Place] = {}
@@ -72,6 +84,23 @@ class Originals:
         if original and original.directory != name and self._places.is_gone(original):
             return _most_private(self._inherited(original), former)
         return _most_private(former, self._inherited(original))
+
+    def file_restriction(self, row: Write) -> Restriction:
+        """Return what a file must not grant. Nothing is taken from one that is only edited or moved."""
+        key = row["pair"], row["identity"]
+        original = None if key in self._guessed or row["content"] == _EMPTY_HASH else self._files.get(key)
+        if row["is_same_item"] if row["is_present"] else original and self._places.is_gone(original):
+            return UNRESTRICTED
+        source = Privacy.of({UMASK: row["umask"], PARENT_UMASK: row["parent_umask"]})
+        return self._enclosures.restriction(self._sync.active[row["pair"]].name or ROOT, source)
+
+    def directory_restriction(self, path: FolderPath, parent: str) -> Restriction:
+        """Return what a new directory must not grant. One that is moved loses only what its source has lost with the move."""
+        source, original = self._folders.privacy(path), self._directories.get(path)
+        if original and self._places.is_gone(original):
+            before = self._folders.privacy(folder_path(original.directory)).umask | source.parent_umask
+            source = Privacy(source.umask if source.umask & ~before else 0)
+        return self._enclosures.restriction(parent, source)
 
     def _inherited(self, original: Place | None) -> Access | None:
         if original is None:
@@ -139,6 +168,7 @@ class Originals:
             similar = by_name[name] or (by_directory[pair.name] if amounts[pair.id] == 1 else [])
             if len(similar) == 1 and (pair.id, name) not in self._former:
                 self._files[pair.id, name] = old = similar[0]
+                self._guessed.add((pair.id, name))
                 records.append(self.history.file_record(old.directory, old.name or "", content, places.access(old)))
         self._sync.mapping.write(records)  # the pass may be killed between the removal and the write
 
@@ -231,8 +261,9 @@ class Originals:
             return False
         if self._survey.has_children(path) and any(files and each.startswith(f"{name}/") for each, files in stamps.items()):
             return False
+        mode = 0o777 & ~self._enclosures.restriction(os.path.dirname(name), self._folders.privacy(path)).denied
         try:
-            with self._disk.entered(os.path.dirname(name)) as parent, temporary_directory(parent, 0o777) as (new, _):
+            with self._disk.entered(os.path.dirname(name)) as parent, temporary_directory(parent, mode) as (new, _):
                 # Any other access is an administrator's choice.
                 return self._places.read(Place(name)) in (Access.of(new), self._places.read(old))
         except OSError as error:
@@ -244,8 +275,10 @@ class Originals:
             if (name := self._survey.name_of(path)) and self._places.read(Place(name)) != self._places.read(place):
                 try:
                     self._places.try_out(place)  # a change that fails midway would look like that of an administrator
+                    restriction = self.directory_restriction(path, os.path.dirname(name))
                     with self._disk.changing(name) as directory:
-                        self._places.access(place).apply(directory)
+                        self._places.access(place).restricted(restriction, stat.S_IFDIR).apply(directory)
+                    self._enclosures.forget()
                     self.history.note_directory(name)
                 except OSError as error:
                     self._obstacles |= {id: error for id, pair in self._sync.active.items() if pair.path[: len(path)] == path}

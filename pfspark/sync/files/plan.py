@@ -8,7 +8,7 @@ from pyspark.sql import functions as F
 from pfspark import cnset
 from pfspark.documents import EXECUTABLE, MTIME
 from pfspark.documents.names import CONFLICT_PATTERN
-from pfspark.model.constants import Action, MappingKind
+from pfspark.model.constants import PARENT_UMASK, UMASK, Action, MappingKind
 from pfspark.model.keys import CHANGE_KEY, ITEM_KEY
 from pfspark.query.items.documents import id_order, is_mail, is_row_batch
 from pfspark.query.syncs.imap_mapping import Recorded
@@ -74,6 +74,9 @@ class Write(Decision):
     is_executable: bool | None
     replaced_stamp: str | None
     replaced_hash: str | None
+    umask: str | None
+    parent_umask: str | None
+    is_same_item: bool | None
 
 
 @rule("versions_held", adds="is_held boolean, is_pending boolean")
@@ -351,18 +354,28 @@ def with_recorded_versions(actions: DataFrame, *, versions: DataFrame, named: Da
     return rows.withColumn("needs_new_item", needs_new_item)
 
 
-@rule(f"{DECISIONS}, size bigint, mtime_ns bigint, is_executable boolean, replaced_stamp string, replaced_hash string")
-def writes(actions: DataFrame, *, named: DataFrame) -> DataFrame:
-    """Describe each file to write, and the one that it replaces. A version that came from no file gets the time of its edit."""
+@rule(
+    f"{DECISIONS}, size bigint, mtime_ns bigint, is_executable boolean, umask string, parent_umask string, "
+    "replaced_stamp string, replaced_hash string, is_same_item boolean"
+)
+def writes(actions: DataFrame, *, named: DataFrame, versions: DataFrame) -> DataFrame:
+    """Describe each file to write, and the one that it replaces. A version that came from no file gets the time of its edit.
+
+    The replaced file `is_same_item` unless another item has taken its name.
+    """
     properties, order = F.col("properties"), F.struct(*_member_order())
     mtime = F.coalesce(properties[MTIME].try_cast("bigint"), F.try_multiply(F.unix_micros("made_at"), F.lit(1000)))
     files = named.groupBy(*_FILE).agg(
         F.coalesce(F.max("size"), F.lit(0)).alias("size"),
         F.min_by(mtime, order).alias("mtime_ns"),
         F.min_by(properties[EXECUTABLE].try_cast("boolean"), order).alias("is_executable"),
+        *(F.max(properties[each]).alias(each) for each in (UMASK, PARENT_UMASK)),
     )
+    earlier = versions.select("folder", "item", F.col("hash").alias("replaced_hash"), F.lit(True).alias("is_same_item"))
+    same_items = named.join(earlier, ["folder", "item"]).select(*_FILE, "replaced_hash", "is_same_item").distinct()
     new = {"hash": F.col("content"), "stamp": F.lit(None).cast("string"), "uid": F.lit(None).cast("bigint")}
-    return actions.withColumnsRenamed({"stamp": "replaced_stamp", "hash": "replaced_hash"}).withColumns(new).join(files, _FILE)
+    rows = actions.withColumnsRenamed({"stamp": "replaced_stamp", "hash": "replaced_hash"}).withColumns(new)
+    return rows.join(files, _FILE).join(same_items, [*_FILE, "replaced_hash"], "left")
 
 
 @rule(like="named", needs=("named", "records"))

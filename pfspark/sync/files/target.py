@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Collection, Iterator, Sequence
+import os
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from functools import partial
 
 from pfspark.documents.names import item_name
+from pfspark.documents.privacy import Privacy
 from pfspark.errors import RefusedError, UsageError
 from pfspark.query.syncs.imap_mapping import DIRECTORY_ENDPOINT
 from pfspark.sync.control.options import Options
@@ -15,12 +17,14 @@ from pfspark.sync.files import paths
 from pfspark.sync.files.access_history import AccessHistory
 from pfspark.sync.files.comparison import MATCHED, MATCHING, Comparison
 from pfspark.sync.files.disk import Disk, remove_temporary
+from pfspark.sync.files.enclosures import Enclosures, private_directories
 from pfspark.sync.files.entries import Files
 from pfspark.sync.files.marker import Marker
 from pfspark.sync.files.monitor import Monitor
 from pfspark.sync.files.originals import Originals
 from pfspark.sync.files.scanner import Scanner
 from pfspark.sync.files.volumes import Volumes
+from pfspark.sync.tree.folders import FolderTree
 from pfspark.sync.tree.renames import renamed
 from pfspark.sync.tree.survey import Container, FolderPath, Survey
 from pfspark.sync.tree.sync_pass import SyncPass, Traits
@@ -43,13 +47,13 @@ class DirectoryTarget(Target):
         self._root, self.lock_name = root, root.decode(errors="backslashreplace")
         self._monitor = Monitor(root, Scanner(root, options.exclude, is_lake), watches=options.watch)
 
-    def open(self, sync: SyncPass) -> Tree:
+    def open(self, sync: SyncPass, folders: FolderTree) -> Tree:
         """Check the marker, and list the tree."""
         disk = Disk(self._root, SETTLE_S if sync.options.watch else 0, sync.renew)
         self._monitor.prepare(disk.mounts)
         if sync.options.reset:  # a restore may have caused no events
             self._monitor.scanner.forget_entries([paths.ROOT])
-        return _DirectoryTree(sync, disk, self._monitor)
+        return _DirectoryTree(sync, disk, self._monitor, folders)
 
     def wait(self, seconds: float) -> bool:
         """Wait for an event, or until a scan is due."""
@@ -61,7 +65,7 @@ class DirectoryTarget(Target):
 
 
 class _DirectoryTree(Tree):
-    def __init__(self, sync: SyncPass, disk: Disk, monitor: Monitor) -> None:
+    def __init__(self, sync: SyncPass, disk: Disk, monitor: Monitor, folders: FolderTree) -> None:
         self._sync, self._disk, self._monitor, self._marker = sync, disk, monitor, Marker(sync, disk)
         self._listing = monitor.listing(disk.mounts)
         self._marker.claim(self._listing.other_roots)
@@ -69,7 +73,8 @@ class _DirectoryTree(Tree):
         self._volumes = Volumes(sync, self._listing)
         self.survey = self._survey_of({each.name for each in sync.recorded_pairs})
         self._history = AccessHistory(sync, disk, self._listing)
-        self._originals = Originals(sync, disk, self._listing, self.survey, self._history)
+        self._originals = Originals(sync, disk, self._listing, self.survey, self._history, folders)
+        self._enclosures = Enclosures(disk)
         if sync.options.dry_run:
             return
         self._history.record_directories()
@@ -99,6 +104,12 @@ class _DirectoryTree(Tree):
     def is_excluded(self, path: FolderPath, patterns: Sequence[str] | None = None) -> bool:
         return paths.is_excluded(path, self._sync.options.exclude if patterns is None else patterns)
 
+    def privacy(self, path: FolderPath) -> Privacy:
+        return self._enclosures.privacy(self.survey.name_of(path) or paths.ROOT)
+
+    def private_containers(self) -> Mapping[FolderPath, int]:
+        return {self.survey.path(name): umask for name, umask in private_directories(self._listing).items()}
+
     def _name(self, path: FolderPath) -> str:
         """Return the name of the directory for a path, below the directories that exist."""
         return f"{self.survey.name_of(path[:-1]) or self._name(path[:-1])}/{item_name(paths.directory_name(path[-1]))}"
@@ -107,7 +118,8 @@ class _DirectoryTree(Tree):
         name = self._name(path)
         self._marker.begin_changes()
         with self._changing(name):
-            self._disk.make_directory(name, self._originals.of_directory(path))
+            restriction = self._originals.directory_restriction(path, os.path.dirname(name))
+            self._disk.make_directory(name, self._originals.of_directory(path), restriction)
             self._history.note_directory(name)
         return name, self._listing.container(name, MATCHED)
 

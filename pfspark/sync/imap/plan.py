@@ -24,8 +24,8 @@ FETCHED = f"{LISTING}, identity string, hash string, stamp string, is_new boolea
 LINKS = f"{RECORDS}, is_present boolean, is_earlier boolean, is_posted boolean"
 """A record, with whether the server has its message, whether an earlier pass recorded it, and whether this pass posts it."""
 BOUNDS = "pair string, highest_uid bigint"
-DOUBTS = "arrival string, doubt string"
-"""Why missing messages may not have been deleted. `arrival` narrows them down unless it is null."""
+DOUBTS = "arrival string, doubted_pair string, below_uid bigint, doubt string"
+"""Why missing messages may not have been deleted. `arrival`, and a pair with a UID, narrow them down unless they are null."""
 
 _MESSAGE_KEY = ["pair", "uid"]
 
@@ -186,6 +186,7 @@ def found(links: DataFrame, *, doubts: DataFrame) -> DataFrame:
     """Return the recorded messages that the server has, and the missing ones to which one of the `DOUBTS` applies."""
     present = links.where("is_present and not is_posted").withColumn("is_new", F.lit(False))
     applies = F.expr("arrival is null or stamp is null or arrival = substring_index(stamp, '@', -1)")
+    applies &= F.expr("doubted_pair is null or (pair = doubted_pair and uid < below_uid)")
     missing = _with_missing(links).where("is_missing").join(F.broadcast(doubts), applies)
     unknown = missing.groupBy(*KEY).agg(F.min("doubt").alias("doubt")).withColumn("is_unknown", F.lit(True))
     return present.unionByName(unknown, allowMissingColumns=True)

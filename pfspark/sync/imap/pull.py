@@ -44,6 +44,9 @@ logger = logging.getLogger(__name__)
 BATCH_MESSAGES = 10_000
 BATCH_BYTES = limits.MAX_BYTES
 
+WINDOW_STEP = 1000
+"""A server that shows only the newest mail of a mailbox, as Gmail and Yahoo can, shows a multiple of this number."""
+_WINDOW = "the server may show only the newest %d emails. If it does, lift that limit or omit --delete"
 _EMPTIED = "the server has lost all mapped mail at once"
 _POST_SCHEMA = MAIL_SCHEMA.append(pa.field("edit_id", pa.string())).append(pa.field("is_first", pa.bool_()))
 
@@ -126,6 +129,8 @@ class Pull:
             else:
                 listings[pair.id] = uids
                 self.handled_until[pair.id] = self._mailboxes.statuses[pair.name].uid_next
+                if uids and len(uids) % WINDOW_STEP == 0:
+                    self._doubts.append({"doubted_pair": pair.id, "below_uid": min(uids), "doubt": _WINDOW % len(uids)})
         return listings
 
     def _give_up(self, pair: Pair, reason: str) -> None:

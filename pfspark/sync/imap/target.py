@@ -15,6 +15,7 @@ from pfspark.sync.imap.entries import Messages
 from pfspark.sync.imap.mailboxes import Mailboxes, container_of
 from pfspark.sync.imap.pull import Pull
 from pfspark.sync.records import PairRecord
+from pfspark.sync.tree.folders import FolderTree
 from pfspark.sync.tree.renames import renamed
 from pfspark.sync.tree.survey import Container, FolderPath, Survey
 from pfspark.sync.tree.sync_pass import SyncPass, Traits
@@ -40,7 +41,7 @@ class ImapTarget(Target):
         self._server = server
         self._next_poll = 0.0
 
-    def open(self, sync: SyncPass) -> Tree:
+    def open(self, sync: SyncPass, folders: FolderTree) -> Tree:
         """List the mailboxes."""
         began = time.monotonic()
         tree = _MailboxTree(sync, self._server)

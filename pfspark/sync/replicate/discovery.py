@@ -17,7 +17,7 @@ from pfspark.errors import LakeError, UsageError
 from pfspark.model.paths import escape_name
 from pfspark.model.schemas import OPTIONAL_TABLES, TABLES
 from pfspark.spark.runtime.quiet_logging import suppress_error_logs
-from pfspark.storage import locations
+from pfspark.storage import locations, new_locations
 from pfspark.storage.delta.quoting import identifier
 from pfspark.storage.failures import SPARK_ERRORS, error_text, is_missing, read_cause
 from pfspark.storage.rounds.ledger import LEDGER
@@ -107,12 +107,6 @@ def resolve_schema(lake: Tables, schema: str | os.PathLike[str]) -> Schema:
     return Schema(text, path=path, is_lake=path == lake_path, lake_directory=name if parent == path else None)
 
 
-def require_persistent_schema(lake: Tables, schema: str) -> None:
-    """Raise LakeError if the tables of a catalog's schema would be stored in this process's temporary directory."""
-    if parts := resolve_schema(lake, schema).parts:
-        locations.require_persistent(identifier(*parts), lambda: lake.spark)
-
-
 def list_names(spark: SparkSession, schema: Schema) -> list[str] | None:
     """Return the names of everything in a schema that may be a table, or None if it does not exist.
 
@@ -152,9 +146,11 @@ def _directories_with_logs(spark: SparkSession, path: str) -> list[str]:
 
 
 def create_schema(spark: SparkSession, schema: Schema) -> None:
-    """Create a schema of a catalog. A directory appears with its first table."""
+    """Create a missing schema or directory, without access for other users."""
     try:
         if schema.path is None:
-            spark.sql(f"CREATE SCHEMA IF NOT EXISTS {identifier(*schema.parts)}")
+            new_locations.create_schema(spark, identifier(*schema.parts))
+        else:
+            new_locations.create_directory(spark, schema.path)
     except SPARK_ERRORS as error:
         raise LakeError(f"Cannot create schema {schema.shown}: {read_cause(error)}. Check its name, or create it.") from error

@@ -36,6 +36,7 @@ from enum import Enum, auto
 
 from pfspark.errors import RefusedError
 from pfspark.rules.row_decisions import Situation
+from pfspark.storage import new_locations
 from pfspark.sync.control.holds import Holds
 from pfspark.sync.control.options import Options
 from pfspark.sync.table.applying import altering, compaction, facts, other_writers, unfit_parts
@@ -297,6 +298,8 @@ def _create_with_layout(plan: Plan, log: PassLog) -> bool:
     """
     observed, schema = plan.observed, plan.columns.schema
     request, layout = observed.request, observed.listing.layout or Layout()
+    if request.name.path and not request.is_from_replicate:  # a table of a schema has the access of the schema's directory
+        new_locations.create_directory(request.store.tables.spark, request.name.path)
     if schema_changes.needs_column_mapping(schema):
         advise_column_mapping(request.name, layout)
     if layout == Layout():

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable, Mapping
+from functools import reduce
 
+from pfspark.documents.privacy import Privacy
 from pfspark.errors import RefusedError
-from pfspark.model.constants import MAX_FOLDER_DEPTH
+from pfspark.model.constants import MAX_FOLDER_DEPTH, REMOVED
 from pfspark.model.paths import unescape_name
 from pfspark.query import pending
 from pfspark.query.folders.related_folders import RelatedFolders
@@ -78,14 +80,32 @@ class FolderTree:
 
     def mark(self, paths: Iterable[FolderPath], *, is_removed: bool) -> None:
         """Set or clear the mark of the folders at these paths. Deleting a folder instead would erase concurrent edits."""
-        sync = self._sync
         changed = [path for path in paths if self.is_removed(path) != is_removed]
         folders = [each for path in changed for each in self.by_path.get(path, ())]
-        if folders and not sync.options.dry_run:
-            sync.store.mark_folders(self._resolved(sync.store.root), [*map(self._resolved, folders)], is_removed=is_removed)
+        if self._submit({each: {REMOVED: str(is_removed).lower()} for each in folders}):
             for folder in folders:
                 self._view.folders[folder].is_removed = is_removed
-            sync.has_edits = True
+
+    def privacy(self, path: FolderPath) -> Privacy:
+        """Return whom the directory of a path keeps out at any site."""
+        return reduce(Privacy.combined, (self._view.folders[each].privacy for each in self.by_path.get(path, ())), Privacy())
+
+    def mark_private(self, umasks: Mapping[FolderPath, int]) -> None:
+        """Make the privacy of existing folders at least that of their directories. It never decreases, so the sites agree."""
+        stricter = {path: umask for path, umask in umasks.items() if umask & ~self.privacy(path).umask}
+        marks = {each: Privacy(umask) for path, umask in stricter.items() for each in self.open_folders(path)}
+        if self._submit({each: mark.properties() for each, mark in marks.items()}):
+            for each, mark in marks.items():
+                self._view.folders[each].privacy = self._view.folders[each].privacy.combined(mark)
+
+    def _submit(self, marks: Mapping[str, Mapping[str, str]]) -> bool:
+        """Set properties of folders, and return whether that took an edit."""
+        sync = self._sync
+        if not marks or sync.options.dry_run:
+            return False
+        sync.store.mark_folders(self._resolved(sync.store.root), {self._resolved(each): marks[each] for each in marks})
+        sync.has_edits = True
+        return True
 
     def was_deleted(self, name: str) -> bool:
         """Return whether a folder that is not in the subtree was deleted or moved away. Otherwise a restore has lost it."""
@@ -94,7 +114,9 @@ class FolderTree:
             "hierarchy", org=sync.store.org, store=sync.store.name, folder=folder
         )
 
-    def create(self, paths: Iterable[FolderPath]) -> dict[FolderPath, str]:
+    def create(
+        self, paths: Iterable[FolderPath], privacy: Callable[[FolderPath], Privacy] = lambda path: Privacy()
+    ) -> dict[FolderPath, str]:
         """Create folders and their ancestors, and return the reason for each that the store refuses."""
         sync, refused = self._sync, dict[FolderPath, str]()
         by_anchor = defaultdict[FolderPath, list[FolderPath]](list)
@@ -105,7 +127,7 @@ class FolderTree:
             elif anchor != path:
                 by_anchor[anchor].append(path)
         for anchor, wanted in by_anchor.items():
-            relative = [tuple(map(unescape_name, path[len(anchor) :])) for path in wanted]
+            relative = {tuple(map(unescape_name, path[len(anchor) :])): privacy(path) for path in wanted}
             try:
                 sync.store.create_folders(self._parent(anchor), relative)
             except RefusedError as error:

@@ -66,6 +66,8 @@ class Pairing:
         renames = Renames(sync, tree, target, self.pairs, self._refusal_to_create)
         if not sync.options.dry_run:
             self._left_alone = set(map(renames.follow(), self._left_alone))
+        if sync.options.sends:
+            tree.mark_private(target.private_containers())
         self._pair_new_containers()
         self._keep_vanished(gone)
         self._pair_new_folders()
@@ -148,7 +150,7 @@ class Pairing:
                 sync.report(path, f"the {noun} {name!r} is skipped, because {reason}")
             else:
                 new[path] = Pair(uuid.uuid4().hex, path, name, container.token, container.first_new)
-        for path, reason in ({} if sync.options.dry_run else tree.create(new)).items():
+        for path, reason in ({} if sync.options.dry_run else tree.create(new, self._target.privacy)).items():
             sync.report(path, f"the folder cannot be created: {reason.rstrip('.')}")
             del new[path]
         if sync.options.sends and not is_first_pass(sync):  # an old copy still has the containers that were removed since

@@ -48,7 +48,8 @@ def synchronize(store: Store, name: str, target: Target, options: Options, repor
 
 
 def _run(sync: SyncPass, target: Target, deferred: Deferred) -> None:
-    folders, tree = FolderTree(sync), target.open(sync)
+    folders = FolderTree(sync)
+    tree = target.open(sync, folders)
     if first_pass.hold_tree(sync, folders, tree):
         return
     summaries = Summaries(sync, folders, deferred)

@@ -14,10 +14,12 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 
 from pyspark.sql import DataFrame
 
+from pfspark.documents.privacy import Privacy
 from pfspark.errors import PfsparkError
 from pfspark.spark.data.relation import Relation
 from pfspark.sync.records import PairRecord
 from pfspark.sync.tree.decisions import Decision, ItemRef
+from pfspark.sync.tree.folders import FolderTree
 from pfspark.sync.tree.survey import Container, FolderPath, Pair, Survey
 from pfspark.sync.tree.sync_pass import SyncPass, Traits
 
@@ -44,7 +46,7 @@ class Target(ABC):
     temporary_errors: tuple[type[PfsparkError], ...]
 
     @abstractmethod
-    def open(self, sync: SyncPass) -> Tree:
+    def open(self, sync: SyncPass, folders: FolderTree) -> Tree:
         """Start a pass: call `SyncPass.select_root`, clean up after an interrupted pass, and list the containers."""
 
     @abstractmethod
@@ -72,6 +74,14 @@ class Tree(ABC):
     def invalid(self, changed: Mapping[str, PairRecord]) -> Iterable[str]:
         """Return the names of those changed containers whose records no longer apply."""
         return ()
+
+    def privacy(self, path: FolderPath) -> Privacy:
+        """Return whom the container of a path keeps out, so that the other sites create it likewise."""
+        return Privacy()
+
+    def private_containers(self) -> Mapping[FolderPath, int]:
+        """Return the `Privacy.umask` of each container that keeps out more users than those above it do."""
+        return {}
 
     @abstractmethod
     def create(self, path: FolderPath) -> tuple[str, Container]:

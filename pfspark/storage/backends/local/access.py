@@ -14,8 +14,6 @@ from pfspark.storage.delta.delta_log import LOG
 class LocalAccess(Access):
     """The access that the modes, groups and ACLs of the directories give."""
 
-    follows_file_modes = True
-
     def __init__(self, location: DirectoryLocation) -> None:
         super().__init__(location)
         self._directory = location
@@ -24,12 +22,6 @@ class LocalAccess(Access):
         """Return the mode bits with which a copy admits nobody whom the lake's directories keep out."""
         root = self._directory.path
         return file_modes.permitted_bits(copy, [root, *table_directories(root)])
-
-    def create_private(self) -> None:
-        """Create the directory for its owner alone, unless it exists."""
-        if not self._directory.path.exists():
-            self._directory.create()
-            file_modes.restrict(self._directory.path, file_modes.OWNER)
 
     def restrict_to(self, source: Access) -> bool:
         """Give the existing directories no more access than other tables have, and return True.
@@ -41,8 +33,8 @@ class LocalAccess(Access):
         permitted = source.permitted_bits(root)
         if not file_modes.restrict(root, permitted):
             raise RefusedError(
-                f"{root} admits users that {source.where} may not, and its mode cannot be changed. Have its owner set mode "
-                f"{root.stat().st_mode & permitted:o}, mount it with that mode, or put it below a directory with mode 700."
+                f"{root} admits users that {source.where} may not, and its mode cannot be changed. "
+                + file_modes.remedy(root, permitted)
             )
         # Users who may enter the backup must not gain write access through the umask.
         for table in table_directories(root):

@@ -7,18 +7,19 @@ import shutil
 from collections.abc import Callable, Iterable, Mapping
 from pathlib import Path
 
+from pfspark.config import file_modes
 from pfspark.errors import LakeError
 from pfspark.model.schemas import TABLES
 from pfspark.storage import disk_space
 from pfspark.storage.backends.spark.files import Files, Occupancy
 from pfspark.storage.backends.spark.location import Location
 from pfspark.storage.backends.spark.log import SparkLog
-from pfspark.storage.backup.backup_files import FileCopy
+from pfspark.storage.backup.backup_files import FileCopy, read_manifest
 from pfspark.storage.delta import delta_log
 from pfspark.storage.delta.delta_log import LOG
 from pfspark.storage.failures import damage_error
 from pfspark.storage.recovery import log_files, torn_commits
-from pfspark.storage.rounds.ledger import LEDGER
+from pfspark.storage.rounds.ledger import LEDGER, LedgerRow
 from pfspark.storage.sidecars import sidecar_files
 
 
@@ -35,7 +36,12 @@ class LocalFiles(Files):
             _clear_half_created(self._path / name)
 
     def prepare_for_lake(self, location: Location) -> None:
-        """Create the directory for a new lake. Raise `LakeError` if it has other files, or tables that lost their ledger."""
+        """Create the directory for a new lake, or close an empty one to other users.
+
+        Raises:
+            LakeError: If it has other files, or tables that lost their ledger.
+            RefusedError: If it admits other users, and its mode cannot be changed.
+        """
         if not self._is_unused():
             raise damage_error(LEDGER, location.where, LOG)
         try:
@@ -47,6 +53,7 @@ class LocalFiles(Files):
             raise LakeError(
                 f"Directory {self._path} is not empty (it contains {foreign_files[0]!r}). Choose a new or empty directory."
             )
+        file_modes.require_private(self._path)
 
     def _is_unused(self) -> bool:
         """Return whether no table has data. Uncommitted data of the ledger only means an interrupted `init`."""
@@ -93,6 +100,11 @@ class LocalFiles(Files):
         shutil.rmtree(self._path / sidecar_files.BASE_FILES, ignore_errors=True)
         for file in self._path.glob(f"{sidecar_files.BASE}*"):
             file.unlink(missing_ok=True)
+
+    def is_unused_backup(self, last: LedgerRow) -> bool:
+        """Return whether a lake with this last ledger row is a backup in which no round has run."""
+        manifest = read_manifest(self._path)
+        return super().is_unused_backup(last) or (manifest is not None and manifest.digest == last.digest)
 
     def copy_into(self, target: Files) -> FileCopy | None:
         """Return the copy of these files into another location, or None if that takes no files."""

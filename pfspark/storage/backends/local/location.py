@@ -7,6 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import cached_property
 from pathlib import Path
 
+from pfspark.config import file_modes
 from pfspark.spark.runtime.file_systems import files_are_local
 from pfspark.storage.backends.sessions import SessionProvider
 from pfspark.storage.backends.spark.location import THREADS, Location
@@ -54,8 +55,8 @@ class DirectoryLocation(Location):
         return ThreadPoolExecutor(THREADS) if self.suits_delta_rs else super().threads()
 
     def create(self) -> None:
-        """Create the directory, and sync it to disk."""
-        durability.make_directory(self.path)
+        """Create the directory for its owner alone, and sync it to disk."""
+        durability.make_directory(self.path, file_modes.OWNER)
 
     def is_directory(self, directory: bytes) -> bool:
         """Return whether the location is this directory, whose path must contain no links."""

@@ -9,10 +9,12 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from pfspark import aliases
+from pfspark.model.constants import RoundKind
 from pfspark.storage.backends.spark.location import Location
 from pfspark.storage.backends.spark.log import SparkLog
 from pfspark.storage.backup.backup_files import FileCopy
 from pfspark.storage.failures import SPARK_ERRORS, write_error
+from pfspark.storage.rounds.ledger import LedgerRow
 
 OLD_SNAPSHOT, OLD_SNAPSHOT_COLUMNS = "base", ("digest", "name", "piece", "rows")
 """The table in which format 3 saved the state of a remote lake."""
@@ -62,6 +64,10 @@ class Files:
 
     def remove_old_snapshots(self) -> None:
         """Remove the state snapshots of format 3. A table of the same name with other columns is left alone."""
+
+    def is_unused_backup(self, last: LedgerRow) -> bool:
+        """Return whether a lake with this last ledger row is a backup in which no round has run."""
+        return last.kind == RoundKind.COPIED
 
     def copy_into(self, target: Files) -> FileCopy | None:
         """Return the copy of these files into another location, or None if only the rows can be copied (`backup_rows`)."""

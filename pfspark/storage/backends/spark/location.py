@@ -15,7 +15,7 @@ from pfspark.errors import LakeError
 from pfspark.model.schemas import TABLES
 from pfspark.spark.jobs.threads import inheriting_thread_pool
 from pfspark.spark.runtime.quiet_logging import suppress_error_logs
-from pfspark.storage import locations
+from pfspark.storage import locations, new_locations
 from pfspark.storage.backends.sessions import SessionProvider
 from pfspark.storage.delta import quoting
 from pfspark.storage.failures import SPARK_ERRORS, is_missing, plain_path, short_cause
@@ -82,6 +82,9 @@ class Location:
     def create(self) -> None:
         """Create the location if it does not exist. Spark creates a path together with its first table."""
 
+    def require_persistent(self) -> None:
+        """Raise `LakeError` if tables at this location would be deleted when the process exits."""
+
     def list_tables(self, prefix: str) -> list[str]:
         """Return the tables whose names start with `prefix`, as far as a catalog lists them."""
         return []
@@ -146,11 +149,15 @@ class SchemaLocation(Location):
             self.spark.sql(f"DESCRIBE SCHEMA {self._schema}")
             return
         try:
-            self.spark.sql(f"CREATE SCHEMA IF NOT EXISTS {self._schema}")
+            new_locations.create_schema(self.spark, self._schema)
         except SPARK_ERRORS as error:
             raise LakeError(
                 f"Cannot create schema {self.where}: {short_cause(error)}. Check the name and your permissions."
             ) from error
+
+    def require_persistent(self) -> None:
+        """Raise `LakeError` if the schema is in the temporary warehouse of a session that pfspark has started."""
+        locations.require_persistent(self.spark, self._parts)
 
     def list_tables(self, prefix: str) -> list[str]:
         """Return the schema's tables whose names start with `prefix`, or an empty list if they cannot be listed."""
