@@ -33,9 +33,9 @@ NONE_VALUES = ("none", "off")
 DEFAULT_ORG = "main"
 """The default organization name."""
 DEFAULT_PROFILE = "exchange_2007"
+"""The profile of an organization that does not specify one."""
 HOSTS_PROFILE = "modern"
 """The default for a new organization with hosts, whose new sites would otherwise wait twelve hours for their data."""
-"""The profile of an organization that does not specify one."""
 
 _DOUBLING = re.compile(r"(\w+) doubling to (\w+)")
 
