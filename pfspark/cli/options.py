@@ -19,7 +19,7 @@ import typer
 from pfspark.cli import completion
 from pfspark.cli.output import progress, screen
 from pfspark.cli.output.file_formats import Format
-from pfspark.errors import NameWarning, UsageError
+from pfspark.errors import NameWarning, NoPlaceError, UsageError
 from pfspark.model.command_lines import split_remedies
 from pfspark.model.round_tokens import parse_round
 from pfspark.model.units import check_not_ahead, parse_duration, parse_time
@@ -116,6 +116,14 @@ def open_lake(
         instance = Lake(tables_for_audit(where, start)) if examine else Lake.open(where, start, ahead=ALLOW_AHEAD.get())
         with instance, scope():
             yield instance
+
+
+def require_persistent(lake: Lake, target: str) -> None:
+    """Raise `LakeError` if a publication would be deleted with the command's session, before anybody can read it."""
+    from pfspark.storage.backends.backend import Backend
+
+    with suppress(NoPlaceError):  # publishing reports that, and the rounds go on
+        Backend(lake._context.tables.session, target).location.require_persistent()
 
 
 def selects_several_orgs(lake: Lake, org: str | None) -> bool:

@@ -7,12 +7,11 @@ from __future__ import annotations
 
 import logging
 import os
-from contextlib import suppress
 from dataclasses import replace
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any
 
-from pfspark.errors import NoPlaceError, PfsparkError, RefusedError, UsageError
+from pfspark.errors import PfsparkError, RefusedError, UsageError
 from pfspark.lake.context import LakeContext
 from pfspark.lake.reading.snapshots import reader_of
 from pfspark.model import round_tokens
@@ -27,7 +26,6 @@ from pfspark.replication.hosts.polling import ledger_digests
 from pfspark.replication.loading import load_state
 from pfspark.spark.data.relation import Relation
 from pfspark.spark.scratch.scopes import scoped
-from pfspark.storage.backends.backend import Backend
 from pfspark.storage.failures import SPARK_ERRORS
 from pfspark.storage.publication import PublicationTarget
 
@@ -58,7 +56,7 @@ class Publishing:
 
         Raises:
             RefusedError: If the target is part of the lake, or has other tables of these names, or those of another lake.
-            LakeError: If the lake cannot be read, or the target cannot be written or is deleted when the process exits.
+            LakeError: If the lake cannot be read or the target cannot be written.
         """
         return publish(self._context, target)
 
@@ -139,10 +137,7 @@ class RoundPublisher:
     """Publishes during a run, whose rounds must continue whatever happens to the target."""
 
     def __init__(self, context: LakeContext, target: str | os.PathLike[str] | None) -> None:
-        """Without a target, the methods do nothing. Raise `LakeError` if it is deleted when the process exits."""
-        if target is not None:
-            with suppress(NoPlaceError):  # like any other failure of the target, that must not stop the rounds
-                Backend(context.tables.session, target).location.require_persistent()
+        """Without a target, the methods do nothing."""
         self._context, self._target = context, target
         self._has_tried = False
         self._refusal: PfsparkError | None = None

@@ -46,14 +46,12 @@ class PublicationTarget(Backend):
         Raises:
             UsageError: If the location is empty.
             RefusedError: If it is the lake, or inside it.
-            LakeError: If it is deleted when the process exits.
         """
         if not os.fspath(where).strip():
             raise UsageError("The publication target is empty. Specify a directory, a URL or CATALOG.SCHEMA.")
         super().__init__(lake.spark, where, lambda point: lake.hook(f"{point} of a publication"))
         if lake.location.contains(self.location):
             raise RefusedError(f"Cannot publish to {self.where}, which is part of the lake. Choose a location outside it.")
-        self.location.require_persistent()
         self._lake = lake
 
     @contextmanager

@@ -101,21 +101,26 @@ def test_api_refuses_schema_in_temporary_warehouse(spark: SparkSession, lake: La
     for call in (
         lambda: Lake.create(schema, spark),
         lambda: lake.backup(schema),
-        lambda: lake.publish(schema),
-        lambda: lake.run(flush=True, publish=schema),
         lambda: lake.replicate("brief", store="PFS1"),
         lambda: lake.sync_table("brief.products", "PFS1", "/Sales", direction="push"),
     ):
         with pytest.raises(LakeError, match="would be stored in a temporary directory"):
             call()
-    run("init", "--lake", schema, code=1, stderr="would be stored in a temporary directory")
+    where = lake._context.tables.where
+    for command in (
+        ("init", "--lake", schema),
+        ("publish", schema, "--lake", where),
+        ("run", "--publish", schema, "--lake", where),
+    ):
+        run(*command, code=1, stderr="would be stored in a temporary directory")
     assert lake._context.version() == version
     spark.sql(f"DROP SCHEMA {schema}")  # which fails if it has tables
 
 
 @pytest.mark.exhaustive
-def test_default_warehouse_is_refused(tmp_path: Path) -> None:
-    done = python("from pfspark import Lake; Lake.create('lake').backup('spark_catalog.nightly')", cwd=tmp_path)
+def test_default_warehouse_takes_a_publication_but_no_backup(tmp_path: Path) -> None:
+    calls = "lake = Lake.create('lake'); lake.publish('spark_catalog.example'); lake.backup('spark_catalog.nightly')"
+    done = python(f"from pfspark import Lake; {calls}", cwd=tmp_path)
     assert "LakeError: Schema spark_catalog.nightly would be stored in a temporary directory" in done.stderr
 
 

@@ -25,6 +25,7 @@ def publish(
     Plain SQL can read them with VERSION AS OF, TIMESTAMP AS OF and table_changes. See `pfspark docs time-travel`.
     """
     with options.open_lake(lake, "publishing") as opened:
+        options.require_persistent(opened, target)
         record = opened.publish(target)
     if json:
         screen.print_json(record)

@@ -100,6 +100,8 @@ def run(
         end = until if until is None or until == NOW else options.time_or_duration(until)
         update_metrics = _serve_metrics(metrics_port)
         opened = stack.enter_context(options.open_lake(lake, "running rounds"))
+        if publish is not None:
+            options.require_persistent(opened, publish)
         update_metrics(opened)
         printer = RoundPrinter(opened, json=json)
 
