@@ -12,15 +12,19 @@ import os
 from pathlib import Path
 from typing import NamedTuple
 
+from pydantic import TypeAdapter
+
 logger = logging.getLogger(__name__)
 
 ATTRIBUTE = "user.pfspark.export"
 
 
 class ExportMark(NamedTuple):
-    """The store that was exported and the token of the round, with an `id` that differs for each export."""
+    """What was exported and the token of the round, with an `id` that differs for each export."""
 
     store: str
+    folder: str
+    is_recursive: bool
     token: str
     id: str
 
@@ -39,7 +43,7 @@ def read_mark(directory: bytes) -> ExportMark | None:
     path = Path(os.fsdecode(directory))
     for each in (path, *path.parents) if hasattr(os, "getxattr") else ():
         try:
-            return ExportMark(*map(str, json.loads(os.getxattr(each, ATTRIBUTE))))
-        except (OSError, ValueError, TypeError) as error:
+            return TypeAdapter(ExportMark).validate_json(os.getxattr(each, ATTRIBUTE))
+        except (OSError, ValueError) as error:
             logger.debug("%s is not the root of an export: %r", each, error)
     return None

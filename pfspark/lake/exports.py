@@ -135,7 +135,7 @@ class Exports:
         source = _Source(self._context, store, folder, org, as_of, left_out, recursive=recursive)
         with closing(source.documents()) as documents:
             written = write_documents(source.tree, documents, target)
-        write_mark(target, ExportMark(store, source.token, uuid.uuid4().hex))
+        write_mark(target, ExportMark(store, next(iter(source.tree)), recursive, source.token, uuid.uuid4().hex))
         return written
 
 

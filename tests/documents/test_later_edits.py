@@ -70,6 +70,17 @@ def test_old_copy_and_outdated_export_replace_nothing_unless_told_to(sales, tmp_
 
 
 @pytest.mark.exhaustive
+@pytest.mark.parametrize(("recursive", "counts"), [(False, {"missing": 1}), (True, {"missing": 1, "deleted": 1})])
+def test_import_of_an_export_deletes_only_what_was_exported(sales, tmp_path, recursive, counts):
+    imported(sales, write_files(tmp_path / "source", {"offers/a": b"one"}))
+    sales.round(AT)
+    sales.export_files("PFS1", "/Sales", out := tmp_path / "out", recursive=recursive)
+    if recursive:
+        shutil.rmtree(out / "offers")
+    assert imported(sales, out, delete=True) == {"known": 1, **counts}
+
+
+@pytest.mark.exhaustive
 def test_import_of_an_earlier_release_is_continued(sales, tmp_path, spark):
     rows = spark.createDataFrame(
         [("a", b"one", {"mtime_ns": str(MTIME)})], "name string, body binary, properties map<string,string>"

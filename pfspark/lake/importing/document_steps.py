@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 import os
 from collections import Counter, defaultdict
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from datetime import UTC, datetime
 from functools import partial
 from itertools import chain
@@ -30,10 +30,11 @@ from pfspark.lake.importing.catching_up import require_caught_up
 from pfspark.lake.submission import submit
 from pfspark.model import blocks
 from pfspark.model.blocks import Block, BlockList
-from pfspark.model.constants import MAX_BODY_BYTES, MAX_SYNC_DELETIONS, PARENT_UMASK, UMASK, Action
+from pfspark.model.constants import MAX_BODY_BYTES, MAX_SYNC_DELETIONS, PARENT_UMASK, ROOT, UMASK, Action
 from pfspark.model.paths import escape_name
 from pfspark.model.round_tokens import parse_round
 from pfspark.model.units import TICK, counted
+from pfspark.query.folders.related_folders import RelatedFolders
 from pfspark.query.items.documents import (
     DIRECTORIES,
     EXPORTED,
@@ -247,11 +248,14 @@ class DocumentImport:
             self._counts[Status.UNKEPT] += 1
 
 
-def _exported(context: LakeContext, org: str, mark: ExportMark | None, folders: Collection[str]) -> Relation:
+def _exported(context: LakeContext, org: str, mark: ExportMark | None, folders: set[str]) -> Relation:
     """Return the versions with which a tree was exported, if this lake still has that round."""
     try:
         if mark and (token := parse_round(mark.token)):
-            return exported_versions(context.lookup(token, org), org, mark.store, folders)
+            lookup, scope = context.lookup(token, org), {mark.folder}
+            if mark.is_recursive:
+                scope = folders if mark.folder == ROOT else RelatedFolders(lookup, org, mark.store).with_descendants(scope)
+            return exported_versions(lookup, org, mark.store, folders & scope)
     except (LakeError, UsageError) as error:
         logger.info("The tree was exported from another lake, or from a round that is no longer retained: %s", error)
     return Relation.of((), EXPORTED)

@@ -55,7 +55,11 @@ class RelatedFolders:
 
     def of_subtrees(self, roots: Collection[str]) -> HierarchyRows:
         """Select folders with their descendants and ancestors."""
-        return self.whole() if ROOT in roots else self.of_folders(self._closure(roots, "value", "folder"))
+        return self.whole() if ROOT in roots else self.of_folders(self.with_descendants(roots))
+
+    def with_descendants(self, roots: Collection[str]) -> set[str]:
+        """Return the IDs of some folders and of those that may be below them."""
+        return self._closure(roots, "value", "folder")
 
     def of_path(self, path: str) -> HierarchyRows:
         """Select the folders that may be at this path, with their ancestors."""

@@ -48,7 +48,7 @@ class Restriction(NamedTuple):
             raise OSError(
                 errno.EPERM,
                 "it is private at its source, but this file system would let other users read it. Restrict the mode of the "
-                "mount or of a directory above it, or exclude it",
+                "mount or of the synchronized directory, or exclude it",
             )
 
 
