@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import signal
 import socket
+import sys
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -55,6 +56,11 @@ def defer_interrupts() -> Iterator[None]:
 def process_name() -> str:
     """Return this process as `HOST:PROCESS`."""
     return f"{socket.gethostname()}:{os.getpid()}"
+
+
+def process_namespace() -> str:
+    """Identify the processes whose IDs this one can see. Containers can share a host name without sharing these."""
+    return str(os.stat("/proc/self/ns/pid").st_ino) if sys.platform == "linux" else "0"
 
 
 def has_exited(name: str) -> bool:

@@ -34,7 +34,7 @@ _DENIED = re.compile(r"Permission denied|Operation not permitted|Access ?Denied|
 _INTERRUPTED = re.compile(
     r"Input/output error|Stale file handle|Transport endpoint|Host is down|Too many open files|[Tt]imed out|"
     r"Connection (?:reset|refused)|Premature end|Expired ?Token|[Tt]oken (?:has|is) expired|"
-    r"(?:Timeout|Socket|Connect|UnknownHost|SSL\w*|Http\w*)Exception"
+    r"SlowDown|(?:Timeout|Throttled|Socket|Connect|UnknownHost|SSL\w*|Http\w*)Exception"
 )
 _INACCESSIBLE = re.compile(f"{_DENIED.pattern}|{_INTERRUPTED.pattern}")
 """The causes that say nothing about the file. Java reports several of them as a `FileNotFoundException`."""

@@ -13,6 +13,7 @@ from pathlib import Path
 import pytest
 
 from pfspark import Lake
+from pfspark.config.process import process_namespace
 from pfspark.errors import RefusedError
 from pfspark.spark.data.conversion import rows_of
 from pfspark.spark.session import open_session
@@ -51,8 +52,8 @@ def bucket(spark, one_round_lake_path, tmp_path, monkeypatch):
         yield Tables.open(spark, url), path / "_locks"
 
 
-def claim(directory, table, process="elsewhere%3A1", since=1):
-    (file := directory / f"{table}@{since:020}@0@{process}").touch()
+def claim(directory, table, process="elsewhere%3A1", since=1, namespace=None):
+    (file := directory / f"{table}@{since:020}@0@{namespace or process_namespace()}@{process}").touch()
     return file
 
 
@@ -92,6 +93,8 @@ def test_claims_of_killed_processes_are_removed(bucket):
     os.utime(claim(directory, "content"), (0, time.time() - claims.EXPIRY.total_seconds() - 2))
     add_body(tables, "new")
     assert not [*directory.glob("[!.]*")]
+    of_other_container = claim(directory, "content", f"{socket.gethostname()}%3A{ended.pid}", namespace="1")
+    assert_waits(tables, of_other_container.unlink)
 
 
 @pytest.mark.exhaustive

@@ -9,6 +9,7 @@ import sys
 import threading
 import time
 from contextlib import contextmanager
+from types import SimpleNamespace
 
 import pytest
 
@@ -16,7 +17,8 @@ from pfspark.errors import LakeError, RefusedError
 from pfspark.storage import log_stores
 from pfspark.storage.delta import commit_watch, local_files
 from pfspark.sync.files import mounts
-from pfspark.sync.table.delta import table_writes
+from pfspark.sync.table.delta import collisions, table_writes
+from pfspark.sync.table.delta.write_errors import TableChangedError
 from tests.support.table_sync import OLD, at_write, commits, forget_logs
 
 pytestmark = [pytest.mark.integration, pytest.mark.data_loss]
@@ -116,6 +118,25 @@ def test_commit_that_an_alteration_replaces_is_put_back(pair, monkeypatch):
     monkeypatch.setattr(type(b.spark), "sql", overlooking)
     assert b.sync()["pulled"] == 1 and b.rows("note") == [(None,)] * 10
     assert_both_have(a, b, OLD | {3: "b"})
+
+
+@needs_inotify
+@pytest.mark.exhaustive
+def test_commit_that_an_automatic_compaction_replaces_is_put_back(pair):
+    _, b = pair
+    b.sql("ALTER TABLE $t SET TBLPROPERTIES (delta.autoOptimize.autoCompact = true)")
+    b.spark.conf.set(threshold := "spark.databricks.delta.autoCompact.minNumFiles", "1")
+    try:
+        b.sql("INSERT INTO $t VALUES (30, 'b')")
+    finally:
+        b.spark.conf.unset(threshold)
+    compaction = Rival(b, "SELECT 1")
+    assert b'"OPTIMIZE"' in compaction.content
+    user = Rival(b)
+    table = SimpleNamespace(detail=SimpleNamespace(location=b.path.as_uri()))
+    with pytest.raises(TableChangedError), collisions.yielding_to_others(table, "marker"):
+        user.be_overlooked(), compaction.rename()
+    assert user.path == compaction.path and user.path.read_bytes() == user.content
 
 
 @needs_inotify

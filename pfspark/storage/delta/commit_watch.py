@@ -44,7 +44,7 @@ class CommitWatch:
     """
 
     def __init__(self, log: Path, is_own: Callable[[bytes], bool]) -> None:
-        """`is_own` returns whether the content of a commit file is that of the statement."""
+        """`is_own` returns whether the content of a commit file may be that of the statement."""
         self._log, self._is_own = log, is_own
         self._staged: dict[str, BinaryIO | None] = {}
         self._renamed: dict[int, BinaryIO | None] = {}
@@ -111,11 +111,13 @@ class CommitWatch:
         path = self._log / name
         # Hadoop refuses to read a file beside the checksum of another one, and fails the commit of a writer that finds it.
         checksum_of(path).unlink(missing_ok=True)
-        if not self._is_own(path.read_bytes()):
+        if not self._is_own(latest := path.read_bytes()):
             return
         for file in self._arrivals[name]:
-            if not file.closed and not self._is_own(content := file.read()):
-                return _put_back(path, content, stat.S_IMODE(os.fstat(file.fileno()).st_mode))
+            if not file.closed and (content := file.read()) != latest:
+                if not self._is_own(content):  # otherwise the statement was replaced, by a commit that resembles its own
+                    _put_back(path, content, stat.S_IMODE(os.fstat(file.fileno()).st_mode))
+                return
         self.lost.add(name)
 
     def _wait_for_rivals(self) -> None:

@@ -18,7 +18,7 @@ from urllib.parse import quote, unquote
 
 from pyspark.sql import SparkSession
 
-from pfspark.config.process import has_exited, process_name
+from pfspark.config.process import has_exited, process_name, process_namespace
 from pfspark.spark.runtime.file_systems import HadoopApi
 from pfspark.storage.failures import SPARK_ERRORS, short_cause
 from pfspark.storage.sidecars.locks import reporting_long_wait
@@ -37,7 +37,8 @@ class Claim:
     def __init__(self, spark: SparkSession, directory: str, table: str) -> None:
         self._api, self._directory, self._table = HadoopApi(spark), directory, table
         self._files = self._api.file_system(directory)
-        self._name = f"{table}@{time.time_ns():020}@{uuid.uuid4().hex}@{quote(process_name(), safe='')}"
+        process = f"{process_namespace()}@{quote(process_name(), safe='')}"
+        self._name = f"{table}@{time.time_ns():020}@{uuid.uuid4().hex}@{process}"
 
     @contextmanager
     def held(self) -> Iterator[None]:
@@ -71,7 +72,7 @@ class Claim:
         # Both times are those of the store, so the clocks of the machines do not matter.
         oldest_valid = times.get(self._name, 0) - EXPIRY // timedelta(milliseconds=1)
         for name, written in [*times.items()]:
-            if written < oldest_valid or has_exited(unquote(name.rpartition("@")[2])):
+            if written < oldest_valid or _is_abandoned(name):
                 self._delete(name)
                 del times[name]
         return sorted(times)
@@ -97,3 +98,8 @@ class Claim:
 
     def _delete(self, name: str) -> None:
         self._files.delete(self._api.path(f"{self._directory}/{name}"), False)
+
+
+def _is_abandoned(claim: str) -> bool:
+    *_, namespace, process = claim.split("@")
+    return namespace == process_namespace() and has_exited(unquote(process))

@@ -16,6 +16,7 @@ from pfspark.sync.table.delta.user_table import UserTable
 from pfspark.sync.table.delta.write_errors import TableChangedError
 
 _FILE_ACTION = re.compile(rb'(?m)^\{"(?:add|remove)":')
+_AUTO_COMPACTION = re.compile(rb'"operation":"OPTIMIZE","operationParameters":.*"auto":"?true')
 _DEFINITION = re.compile(rb'(?m)^\{"(?:metaData|protocol|domainMetadata)":')
 
 
@@ -30,7 +31,7 @@ def yielding_to_others(table: UserTable, marker: str | None = None) -> Iterator[
     if sys.platform != "linux" or (log := local_files.visible_log(table.detail.location)) is None:
         yield
         return
-    watch = CommitWatch(log, lambda content: marker.encode() in content if marker else _only_defines(content))
+    watch = CommitWatch(log, lambda content: _is_of_write(content, marker) if marker else _only_defines(content))
     try:
         with watch.running():
             yield
@@ -45,6 +46,11 @@ def yielding_to_others(table: UserTable, marker: str | None = None) -> Iterator[
         )
     if watch.collisions:
         raise TableChangedError
+
+
+def _is_of_write(commit: bytes, marker: str) -> bool:
+    """The compaction that Delta can run after a write has no marker."""
+    return marker.encode() in commit or _AUTO_COMPACTION.search(commit) is not None
 
 
 def _only_defines(commit: bytes) -> bool:
