@@ -154,7 +154,8 @@ def test_items_that_return_during_a_purge_keep_their_bodies(paris, way, template
             assert paris.undelete("PFS2", "/Own", since=0) == {"undeleted": 2, "unkept": 0}
             paris.run(flush=True)
         else:
-            paris.restore("PFS2", template.before_deletion)
+            losses = paris.losses("PFS2", template.before_deletion)
+            paris.restore("PFS2", template.before_deletion, accepted_losses=losses)
 
     purge(paris, {DELETE: bring_back})
     assert_readable(paris, "/Own", EXPIRED)

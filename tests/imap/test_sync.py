@@ -293,7 +293,7 @@ def test_items_that_a_store_lacks_are_not_expunged(lake, server):
         server.append(name, mail(name))
     assert sync(lake, server) == {"pulled": 3}
     lake.round()
-    lake.restore("A", before)
+    lake.restore("A", before, accepted_losses=lake.losses("A", before))
     assert items(lake) == {}
     assert sync(lake, server, delete=True) == {"pulled": 3}
     lake.round()

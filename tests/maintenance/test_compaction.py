@@ -320,7 +320,7 @@ def test_deleted_bodies_are_kept_for_folder_retention_and_recovered_by_a_restore
             assert {bytes(row["body"]).decode() for row in lake.table("content").collect()} == remaining
 
         assert lake.export_mail("PFS1", "/Default", tmp_path / "then", "eml", as_of=to) == 1
-        lake.restore("PFS1", to, now="2026-02-01T01:00:00Z")
+        lake.restore("PFS1", to, now="2026-02-01T01:00:00Z", accepted_losses=lake.losses("PFS1", to))
         assert lake.export_mail("PFS1", "/Default", tmp_path / "now", "eml") == 1
         assert failed_checks(lake) == set()
         lake._context.tables.writer.delete("content", "length(body) = 8")

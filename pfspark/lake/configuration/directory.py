@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import logging
 from collections.abc import Mapping
+from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
@@ -20,6 +21,7 @@ from pfspark.lake.context import LakeContext, When, time_of
 from pfspark.lake.editing import name_warnings
 from pfspark.model.schemas import ADDED_COLUMNS
 from pfspark.model.units import did_you_mean, parse_size, parse_wait
+from pfspark.replication.directory import policy_of
 
 logger = logging.getLogger(__name__)
 
@@ -55,9 +57,9 @@ class Directory:
         existing = self._context.directory("organizations").get((org,))
         if existing is None:
             values.organization(org)
-        before = existing or {"profile": DEFAULT_PROFILE, "options": None, "suspended": False}
+        before = _settings_to_keep(existing)
         profile = before["profile"] if profile is None else profile
-        suspended = bool(before["suspended"]) if suspended is None else suspended
+        suspended = bool(existing and existing["suspended"]) if suspended is None else suspended
         defaults = load_profile(profile, conf_folder())
         policy = override(defaults, json.loads(before["options"] or "{}") if options is None else options)
         now = datetime.now(UTC)
@@ -188,6 +190,15 @@ def set_suspended(context: LakeContext, org: str | None = None, suspended: bool 
     """
     existing = context.organization_entry(org)
     context.write_directory("organizations", {**existing, "suspended": suspended})
+
+
+def _settings_to_keep(existing: Mapping[str, Any] | None) -> Mapping[str, Any]:
+    """Return the row with an organization's profile and options. An invalid policy is replaced with the default one."""
+    if existing is not None:
+        with suppress(UsageError):
+            policy_of(existing)
+            return existing
+    return {"profile": DEFAULT_PROFILE, "options": None}
 
 
 def remove_link(context: LakeContext, a: str, b: str, *, org: str | None = None, both: bool = True) -> None:
