@@ -120,10 +120,13 @@ def open_lake(
 
 def require_persistent(lake: Lake, target: str) -> None:
     """Raise `LakeError` if a publication would be deleted with the command's session, before anybody can read it."""
+    from pfspark.storage import locations
     from pfspark.storage.backends.backend import Backend
 
     with suppress(NoPlaceError):  # publishing reports that, and the rounds go on
-        Backend(lake._context.tables.session, target).location.require_persistent()
+        location = Backend(lake._context.tables.session, target).location
+        if location.schema_parts:
+            locations.require_persistent(location.spark, location.schema_parts)
 
 
 def selects_several_orgs(lake: Lake, org: str | None) -> bool:

@@ -113,11 +113,11 @@ class SchemaFolders(NamedTuple):
     """What a store has at the path of a schema's folder.
 
     Attributes:
-        tables: The folder of each table by the table's name in lower case. Of several, all sites choose the oldest.
+        by_table: The folder of each table by the table's name in lower case. Of several, all sites choose the oldest.
         limits: The text that `Site.set_limits` has stored, once for each folder of that path that has any.
     """
 
-    tables: dict[str, TableFolder]
+    by_table: dict[str, TableFolder]
     limits: list[str]
 
 

@@ -33,7 +33,7 @@ def test_commit_during_a_pass_or_after_its_kill_is_not_overwritten(pair):
     with pytest.raises(Killed):  # the second attempt sends one row, and then writes three
         b.sync(progress=lambda done, total: kill() if done == total == 3 else racing(done, total))
     b.sql("UPDATE $t SET v = 'old' WHERE id = 1", "DELETE FROM $t WHERE id = 2")
-    assert b.send() == {"pulled": 1, "deleted": 1, "known": 8, "conflicts": 1}
+    assert b.send() == {"pulled": 1, "deleted": 1, "known": 8}
     a.sync()
     assert a.values() == b.values() == {key: value for key, value in (OLD | {0: "raced", 3: "a"}).items() if key != 2}
     assert a.conflicts() == [(0, "a", "A", False)]

@@ -13,6 +13,7 @@ from pfspark.errors import LakeError, UsageError
 from pfspark.model.schemas import ADDED_COLUMNS, IMAP_MAPPING, OPTIONAL_TABLES, STATE_TABLES, STORED_TABLES, TABLES
 from pfspark.model.table import Table
 from pfspark.spark.runtime.quiet_logging import suppress_error_logs
+from pfspark.storage import locations
 from pfspark.storage.backends.backend import Backend
 from pfspark.storage.backends.spark.files import Occupancy
 from pfspark.storage.delta import delta_log, quoting
@@ -250,7 +251,8 @@ def _require_empty(tables: Backend, name: str, create_error: PySparkException) -
 
 def prepare_location(tables: Backend) -> None:
     """Create the directory or schema of a new lake. Raise `LakeError` if it holds a lake or other data, or is temporary."""
-    tables.location.require_persistent()
+    if parts := tables.location.schema_parts:
+        locations.require_persistent(tables.spark, parts)
     tables.files.discard_interrupted_init()
     if _has_ledger(tables):
         raise LakeError(f"A lake already exists at {tables.where}. Use it, or choose another location.")

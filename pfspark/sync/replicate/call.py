@@ -66,10 +66,10 @@ def make_call(request: SchemaRequest, recorder: HealthRecorder, renew: Renew, re
         request = replace(request, permissions=permissions)
         if not options.verify:  # the limits must hold even if the call is killed
             recorder.update(limits=permissions.limits)
-        names = {name.lower() for name in (*(listed or ()), *folders.tables) if request.schema.can_have(name)}
+        names = {name.lower() for name in (*(listed or ()), *folders.by_table) if request.schema.can_have(name)}
         result.omissions = _describe_omissions(request, names)
-        catch_up = CatchUp(shared, folders.tables, may_wait=options.wait)
-        members = find_members(request, listed, folders.tables, shared, catch_up, pool, result)
+        catch_up = CatchUp(shared, folders.by_table, may_wait=options.wait)
+        members = find_members(request, listed, folders.by_table, shared, catch_up, pool, result)
         catch_up.check(request.selects)
         has_tables = bool(members or result.by_table)
         # A recorded call reserves the folder for this schema. This one is dated an hour back, so the real one replaces it.
@@ -108,7 +108,7 @@ def _swept_folders(request: SchemaRequest, folders: SchemaFolders) -> dict[str, 
     """Return the folders of which the store has a replica, including those of the tables that the call leaves out."""
     return {
         name: SweptFolder(each.store, each.folder, request.schema.show(name), request.commands_for(name))
-        for name, each in folders.tables.items()
+        for name, each in folders.by_table.items()
         if each.folder
     }
 

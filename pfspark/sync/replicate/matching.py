@@ -63,7 +63,7 @@ def find_members(
     examined = zip(unpaired, pool.map(lambda name: _examine(request, local[name], excluded, result), unpaired), strict=True)
     new = {name: rows for name, rows in examined if rows is not None}
     if _add_folders(request, new, folders, shared, catch_up, result):
-        folders, result.has_edits = _selected(request, site.read_folders().tables), True
+        folders, result.has_edits = _selected(request, site.read_folders().by_table), True
     # A directory that was dropped keeps the letter case under which it has records.
     earlier = {name.lower(): name for name in (schema.name_in(each.target) for each in shared.of_tables)}
     return [*_members(request, folders, earlier | local, result)]

@@ -143,7 +143,7 @@ def _delegate(request: SchemaRequest, health: Health, reports: Reports) -> dict[
     """
     limits, results, notices = after_call(health.limits or CallLimits(), request.choices, ()), {}, list[str]()
     request = replace(request, permissions=replace(request.permissions, limits=limits))
-    selected = {name: each.store for name, each in request.site.read_folders().tables.items() if request.selects(name)}
+    selected = {name: each.store for name, each in request.site.read_folders().by_table.items() if request.selects(name)}
     if not selected or (request.options.reseed and not selected.keys().isdisjoint(request.choices.keys)):
         return None
     # The watcher knows a directory in its own letter case, whereas the folders have lower-case names.

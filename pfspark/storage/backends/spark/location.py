@@ -33,6 +33,8 @@ class Location:
 
     path: Path | None = None
     """The directory, if it is local. Only the parts of the local backend may use it."""
+    schema_parts: Sequence[str] = ()
+    """The unquoted names of the catalog and the schema, if it is one."""
     may_be_shared = False
     """Whether the tables may be those of a Delta Share, which refuses every statement except `SELECT`."""
 
@@ -82,9 +84,6 @@ class Location:
     def create(self) -> None:
         """Create the location if it does not exist. Spark creates a path together with its first table."""
 
-    def require_persistent(self) -> None:
-        """Raise `LakeError` if tables at this location would be deleted when the process exits."""
-
     def list_tables(self, prefix: str) -> list[str]:
         """Return the tables whose names start with `prefix`, as far as a catalog lists them."""
         return []
@@ -125,7 +124,7 @@ class SchemaLocation(Location):
     def __init__(self, sessions: SessionProvider, where: str, parts: Sequence[str]) -> None:
         """`parts` are the unquoted names of the catalog and the schema."""
         super().__init__(sessions, where)
-        self._parts, self._schema = parts, quoting.identifier(*parts)
+        self.schema_parts, self._schema = parts, quoting.identifier(*parts)
 
     @cached_property
     def driver_files(self) -> None:
@@ -133,7 +132,7 @@ class SchemaLocation(Location):
         return None
 
     def _identifier(self, table: str) -> str:
-        return quoting.identifier(*self._parts, table)
+        return quoting.identifier(*self.schema_parts, table)
 
     def load(self, reader: DataFrameReader, table: str) -> DataFrame:
         """Read a table of the schema with a configured reader."""
@@ -154,10 +153,6 @@ class SchemaLocation(Location):
             raise LakeError(
                 f"Cannot create schema {self.where}: {short_cause(error)}. Check the name and your permissions."
             ) from error
-
-    def require_persistent(self) -> None:
-        """Raise `LakeError` if the schema is in the temporary warehouse of a session that pfspark has started."""
-        locations.require_persistent(self.spark, self._parts)
 
     def list_tables(self, prefix: str) -> list[str]:
         """Return the schema's tables whose names start with `prefix`, or an empty list if they cannot be listed."""
