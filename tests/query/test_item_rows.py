@@ -101,7 +101,8 @@ def history(idle_lake_template: Path, spark: SparkSession, tmp_path_factory: pyt
         lake.folder_create("PFS2", "/Replaced", ["PFS2"], at="2026-01-13T01:31:00Z")
         lake.post("PFS2", "/Replaced", b"new", name="new", at="2026-01-13T01:31:00Z")
         stage("removed", "2026-01-13T02:05:00Z")
-        lake.restore("PFS2", rounds["start"], now="2026-01-13T02:10:00Z")
+        losses = lake.losses("PFS2", rounds["start"])
+        lake.restore("PFS2", rounds["start"], now="2026-01-13T02:10:00Z", accepted_losses=losses)
         rounds["restored"] = last_round(lake)
         yield History(lake, rounds)
 

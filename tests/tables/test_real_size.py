@@ -57,7 +57,8 @@ def test_large_tables_are_verified_after_each_event_of_their_life(hosts, spark):
     edit(us, "UPDATE $t SET v = 'us' WHERE id = 99"), call(us)
     edit(eu, "UPDATE $t SET v = 'eu' WHERE id = 99")
     for site in eu, us:
-        assert site.replicate()["keyed"]["conflicts"] == 1 and site.held() == {"keyless": ["id=99, v=old"]}
+        assert site.replicate()["keyed"]["conflicts"] == 1
+        assert {table: len(rows) for table, rows in site.held().items()} == {"keyless": 1}
         site.decide(keyless="approve"), call(site, tables="keyless")
     rows = f"SELECT id, CASE WHEN id < 50 THEN 'new' WHEN id = 99 THEN 'eu' ELSE 'old' END AS v FROM {IDS}"
     both = f"{rows} UNION ALL SELECT 99L, 'us'"

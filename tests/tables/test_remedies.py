@@ -16,6 +16,7 @@ from pfspark.errors import RefusedError, UsageError
 from pfspark.lake.syncs import Syncs
 from pfspark.model.command_lines import split_remedies
 from pfspark.query.state.readiness import Lag, Wait
+from pfspark.query.syncs.call_limits import Grant
 from pfspark.sync.control.options import Options
 from pfspark.sync.table import table_pass
 from pfspark.sync.table.delta import table_writes
@@ -273,7 +274,8 @@ def test_commands_repeat_the_options_of_the_call_and_quote_names():
     limits = ["--direction", "receive", "--no-delete", "--max-delete", "5"]
     assert words(commands.retry()) == [*arguments, *limits, "--verify", "--lake", "main.lake"]
     assert words(commands.reseed()) == [*arguments, *limits[2:], "--reseed", "--lake", "main.lake"]
-    single = replace(commands, call=("sync", "t"), table=None, key=()).with_direction("both").receiving(delete=True)
+    of_sync = replace(commands, call=("sync", "t"), table=None, key=(), usual=Grant(direction="pull", delete=False))
+    single = of_sync.with_direction("both").receiving(delete=True)
     assert words(single.repeat()) == [
         "sync",
         "t",
