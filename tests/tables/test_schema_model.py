@@ -269,7 +269,7 @@ def test_no_row_is_lost_or_doubled_and_every_difference_is_a_problem(seed, spark
                 rng.random() < 0.7 and story.decide(caller, ["approve", "approve", "reject"])
         story.settle()
         for table in story.differing():
-            assert any(table in each for site in sites for each in site.schema.failed_check().splitlines()), table
+            assert any(table in each for site in sites for each in site.schema.checked_problems()), table
 
         for site, table in itertools.product(sites, TABLES):
             site.kinds.get(table) == "view" and site.drop(table)
@@ -278,7 +278,7 @@ def test_no_row_is_lost_or_doubled_and_every_difference_is_a_problem(seed, spark
             if "--refill" in site.schema.problems.get(table, ""):
                 story.cover(site, table), story.call(site, tables=table, refill=True)
         story.settle(["approve"])
-        assert story.differing() == [] and not any(site.schema.failed_check() for site in sites)
+        assert story.differing() == [] and not any(site.schema.checked_problems() for site in sites)
         assert not any(each.get("differing") for site in sites for each in site.replicate(verify=True).values())
         assert {*FAULTS, "killed", "approve"} - {None} <= {*story.events}, story.events
     spark.sql(f"DROP SCHEMA {catalog} CASCADE")

@@ -128,12 +128,16 @@ class Commands:
         return ["--table", glob.escape(self.table), *key_options({self.table: self.key})]
 
     def _limits(self) -> list[str]:
-        """Return the options without which the command would do more, or less, than it should."""
+        """Return the options without which the command would do more, or less, than it should.
+
+        A limit that earlier calls have left is repeated, because it may have ended when the command is run.
+        """
         options, usual = self.options, self.usual
+        default = Grant() if self.call[0] == "replicate" else usual
         # Translate the internal name of the direction, such as "pull", to that of the command line, such as "send".
         direction = {stored: name for name, stored in DIRECTIONS.items()}.get(options.direction, options.direction)
-        words = [] if options.direction == usual.direction else ["--direction", direction]
-        words += [] if options.delete == usual.delete else ["--delete" if options.delete else "--no-delete"]
+        words = [] if options.direction == usual.direction == default.direction else ["--direction", direction]
+        words += [] if options.delete == usual.delete == default.delete else ["--delete" if options.delete else "--no-delete"]
         return words + ([] if options.max_delete is None else ["--max-delete", str(options.max_delete)])
 
 
