@@ -254,7 +254,7 @@ def test_sites_that_have_not_caught_up_wait(spark, tmp_path, mend, monkeypatch):
         us.problems = problems
         mend(us, "waiting", "until this site has caught up")
 
-        eu["impatient"].create(numbered(0, 2), KEYED), us["impatient"].create(numbered(1, 3), KEYED), eu.replicate()
+        eu["impatient"].create(numbered(0, 2), KEYED), us["impatient"].create(numbered(2, 4), KEYED), eu.replicate()
         with monkeypatch.context() as patch:
             unheard = Wait(Lag.UNHEARD, ("eu",))
             patch.setattr(obstacles, "waits", lambda _lookup, _org, _store, folders, _: dict.fromkeys(folders, unheard))

@@ -145,10 +145,12 @@ def test_tables_of_a_nightly_job_are_awaited_and_an_excluded_one_that_was_droppe
     frequent = {"exclude": ["big_*", "tmp_*"]}
     for options in {}, frequent, {"tables": "big_*"}:
         eu.replicate(**options), us.replicate(**options)
-    eu.drop("tmp_1"), eu["big_2"].create(numbered(0, 2))
+    eu.drop("tmp_1"), eu["big_1"].sql("INSERT INTO $t VALUES (7, 'new')"), eu["big_2"].create(numbered(0, 2))
     with clock_ahead(timedelta(hours=20)):
         eu.replicate(**frequent), us.replicate(**frequent)
-        assert_missing(eu, us, big_2="not replicated it yet")
+        assert "has not sent its commits" in missing(eu)["big_1"] and missing(eu).keys() == {"big_1"}
+        assert "This site excludes it" in missing(eu, "big_2")["big_2"]  # it stays local until a call names it
+        eu.replicate(tables="big_1"), us.replicate(tables="big_1")
     with clock_ahead(timedelta(days=9)):
         eu.replicate(**frequent), us.replicate(**frequent)
         found = missing(eu)
