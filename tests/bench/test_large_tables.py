@@ -83,7 +83,8 @@ def workloads(eu, us, name, rows, key):
         return min((cost(spark, partial(spark.sql, statement.replace("$t", each))) for each in copies), key=itemgetter("cpu"))
 
     def replicate():
-        assert eu.replicate().keys() == us.replicate().keys() == {name} and not (eu.problems or us.problems)
+        sent = eu.replicate(erase_within=None if key else False)
+        assert sent.keys() == us.replicate().keys() == {name} and not (eu.problems or us.problems)
 
     def verify():
         assert us.replicate(verify=True, tables=name)[name].keys() == {"checksum"} and not us.problems
