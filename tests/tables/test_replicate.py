@@ -208,7 +208,7 @@ def test_facts_reach_the_commands_the_metrics_the_report_and_a_publication(hosts
         run("status", "--check", "--max-age", "2h", *lake, code=3, stderr="overdue")
         overdue = "\n".join(us.lake.overdue(timedelta(hours=2)))
         assert "the table lacks a change that is 3h" in overdue and "`replicate` has not run for 3h" in overdue
-    assert "products" in run("replicate", str(us.path), "--no-rounds", *lake)
+    assert "products" in run("replicate", str(us.path), "--no-rounds", *lake, stderr="1 new conflict")
     assert published("conflicts", "lag_since") == [(1, None)]
     assert "1 row, 1 conflict, lag none" in " ".join(run("syncs", "list", *lake).split())
     gauges = {each["name"]: each["value"] for each in map(json.loads, run("metrics", "--json", *lake).splitlines())}
@@ -312,4 +312,4 @@ def test_repair_that_a_watch_leaves_unfinished_names_each_remaining_table(hosts,
         patch.setattr(schema_sync, "delegate_reset", stop_during_b)
         assert eu.replicate(tables="*", reseed=True) == {"a": {"rows_sent": 1}}
     assert [*eu.problems] == ["b", "c"] and all(f"--table {name} --reseed" in eu.problems[name] for name in "bc")
-    assert mend(eu, "c", "has stopped before its turn").out.split()[-5:] == ["c", "1", "0", "0", "0"]
+    assert mend(eu, "c", "has stopped before its turn").out.split()[-6:] == ["c", "1", "0", "0", "0", "0"]
