@@ -12,6 +12,7 @@ import pytest
 from pfspark.errors import OtherWriterError, RefusedError, UsageError
 from pfspark.lake.syncs import Syncs
 from pfspark.model.constants import ROW_BATCH
+from pfspark.spark.runtime import temp_dirs
 from pfspark.storage.backends.spark import writer as spark_writer
 from pfspark.sync.table.change_sets import listing
 from tests.support.lakes import failed_checks
@@ -295,20 +296,10 @@ def test_command_synchronizes_and_explains_mistakes(copies, run, tmp_path):
     command(a, "--as", "table", "--key", "di", code=2, stderr="no key column 'di'")
     command(b, "--as", "table", code=2, stderr="does not exist")
     command(b, "--as", "table", "--direction", "push", code=1, stderr="no rows have arrived")
-    run(
-        "sync",
-        "products",
-        "--as",
-        "table",
-        "--store",
-        "A",
-        "--folder",
-        FOLDER,
-        "--lake",
-        a.lake.where,
-        code=1,
-        stderr="temporary",
-    )
+    a.spark.sql(f"CREATE SCHEMA fleeting LOCATION '{temp_dirs.create_temp_dir()}/fleeting.db'")
+    where = "--store", "A", "--folder", FOLDER, "--lake", a.lake.where
+    run("sync", "fleeting.products", "--as", "table", *where, code=1, stderr="temporary")
+    a.spark.sql("DROP SCHEMA fleeting")
     assert json.loads(command(a, "--as", "table", "--key", "ID", "--json"))["pulled"] == 10
     command(a, "--as", "table", "--key", "id", "--key", "v", code=1, stderr="is replicated with the key (id), not (id, v)")
     a.spark.range(1).write.parquet(str(b.path))
