@@ -217,10 +217,11 @@ def test_file_neither_shows_nor_prunes_the_folders_of_replicate(hosts):
 
 
 EARLIER_CALLS = """
-import json, sys
-from pfspark import Lake, __version__
+import json, os, sys
+import pfspark
+from pfspark import Lake
 
-assert __version__ == "0.3.0"
+assert pfspark.__file__.startswith(os.getcwd())
 for lake, schema, options in json.loads(sys.argv[1]):
     with Lake.open(lake) as opened:
         opened.replicate(schema, **options)
