@@ -242,6 +242,10 @@ class Runner:
         peers = (each for each in self._peers(self.last_head(), org) if not each.is_retired)
         return [each.host for each in peers if each.acknowledged < min(each.record.sent, round)]
 
+    def peers(self, org: str) -> list[Peer]:
+        """Read the ledgers of the other hosts."""
+        return self._peers(self.last_head(), org)
+
     def _peers(self, head: Head, org: str) -> list[Peer]:
         with self.lock:
             return [each for each in self.exchange.peers(head) if each.org == org]

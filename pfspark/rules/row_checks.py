@@ -11,10 +11,10 @@ from pyspark.sql import functions as F
 from pfspark.rules import predecessors, row_instances, row_versions
 from pfspark.rules.row_decisions import (
     ALTERED,
+    AS_STORED,
     CHANGED,
     NULL_KEY,
     RECORD,
-    RECORD_COLUMNS,
     ROWS,
     Allowed,
     Edit,
@@ -45,7 +45,7 @@ def net_changes(feed: DataFrame) -> DataFrame:
     )
 
 
-@rule(RECORD, adds="recorded_row boolean, waited_for string", drives=("records", "after"))
+@rule(RECORD, adds=AS_STORED, drives=("records", "after"))
 def altered_records(
     records: DataFrame, *, updated: DataFrame, as_read: DataFrame, before: DataFrame, after: DataFrame
 ) -> DataFrame:
@@ -71,8 +71,8 @@ def altered_records(
     was_settled = F.col("before").eqNullSafe(F.col("hash"))
     is_valid = (F.col("key") != NULL_KEY) & (F.coalesce("after_copies", F.lit(0)) <= 1)  # any other key is reported anyway
     altered = rows.where(is_valid & ~is_waiting(Wait.SEND) & (was_written | was_settled) & F.expr("not after <=> hash"))
-    new = {"hash": F.col("after"), "seen": predecessors.empty(), "waits_for": F.lit(ALTERED), "waited_for": F.col("waits_for")}
-    return altered.withColumns(new).select(*RECORD_COLUMNS, "recorded_row", "waited_for")
+    new = {"hash": F.col("after"), "seen": predecessors.empty(), "waits_for": F.lit(ALTERED)}
+    return altered.withColumns(new).select(*records.columns)
 
 
 def _only_hash(rows: DataFrame, name: str) -> DataFrame:

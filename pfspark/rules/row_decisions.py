@@ -35,12 +35,14 @@ RECORD = (
     f"key string, hash bigint, winner {ROW_VERSION}, losers array<{ROW_VERSION}>, superseded {predecessors.TYPE}, "
     f"seen {predecessors.TYPE}, waits_for string"
 )
+AS_STORED = "recorded_row boolean, counted_before bigint, waited_for string, conflicts_before int"
+"""What a stored record has contributed to the running counts. It stays as it is if a pass corrects the record before deciding."""
 RECORD_COLUMNS = ("key", "hash", "winner", "losers", "superseded", "seen", "waits_for")
 _SENT = f"struct<{row_versions.declared(':', without=['origin', 'hash'])}>"
 _DECISIONS = (
-    f"{RECORD}, current bigint, copies bigint, edit string, action string, sent {_SENT}, needs_values boolean, "
-    "is_updated boolean, had_row boolean, recorded_row boolean, waited_for string, target bigint, contradicts_feed boolean, "
-    "was_present boolean, conflicts_before int, conflicts int, is_discarded boolean"
+    f"{RECORD}, {AS_STORED}, current bigint, copies bigint, edit string, action string, sent {_SENT}, needs_values boolean, "
+    "is_updated boolean, had_row boolean, target bigint, contradicts_feed boolean, was_present boolean, conflicts int, "
+    "is_discarded boolean"
 )
 
 
@@ -56,7 +58,7 @@ class Wait(StrEnum):
 YIELDING = f"{Wait.SEND}, yielding"
 """The `waits_for` of a row that must lose to the folder's version even if only a later pass sends it. See `Situation`."""
 ALTERED = f"{Wait.WRITE}, altered"
-"""The `waits_for` of a row that the sync's own write has changed in a way that it did not intend. See `row_checks`."""
+"""The `waits_for` of a row that has changed although no user has edited it: by the sync's own write, or by damage."""
 UNFIT = f"{Wait.WRITE}, unfit"
 """The `waits_for` of a winner that the table's partitioning cannot hold. Only a full pass looks up its values again."""
 DISCARDED = f"{Wait.WRITE}, discarded"
@@ -161,11 +163,26 @@ class Mode:
     shape: Shape = Shape.GENERAL
 
 
-@rule(RECORD, adds="recorded_row boolean", inline=True)
+def counted_hash() -> Column:
+    """Return the hash with which a record counts in the checksum that the sites compare.
+
+    It is that of the table's row. While a change of the key waits, it is that of the winner, which the other sites show.
+    """
+    is_settled = F.isnull("waits_for") | (F.col("waits_for") == ALTERED)
+    return F.when(is_settled, F.col("hash")).otherwise(F.col("winner.hash"))
+
+
+@rule(RECORD, adds=AS_STORED, inline=True)
 def current_records(stored: DataFrame) -> DataFrame:
     """Return the latest record of each key. `recorded_row` is whether it has a `hash`."""
     latest = stored.withColumn("position", F.row_number().over(Window.partitionBy("key").orderBy(F.desc("step"))))
-    return latest.where("position = 1").select(*RECORD_COLUMNS, F.col("hash").isNotNull().alias("recorded_row"))
+    as_stored = {
+        "recorded_row": F.col("hash").isNotNull(),
+        "counted_before": counted_hash(),
+        "waited_for": F.col("waits_for"),
+        "conflicts_before": row_versions.count_conflicts(),
+    }
+    return latest.where("position = 1").select(*RECORD_COLUMNS).withColumns(as_stored)
 
 
 def as_settled_records(versions: DataFrame) -> DataFrame:
@@ -265,7 +282,7 @@ def decide(
     )
     is_settled = "current <=> hash and not (is_invalid or contradicts_feed) and version is null and waits_for is null"
     unsettled = checked.where(f"not ({is_settled}) or resend_above is not null")
-    before = unsettled.withColumns({"had_seen": _had_seen(mode), "conflicts_before": row_versions.count_conflicts()})
+    before = unsettled.withColumn("had_seen", _had_seen(mode))
     known = _with_versions(before, F.col("version"), F.col("more"), mode)
     with_own = _with_edits(known, mode).withColumn("own", F.when(_is_sent(), _own_version()))
     resolved = _with_versions(with_own, F.col("own"), F.lit(None), mode)
@@ -462,7 +479,6 @@ def _with_records(rows: DataFrame, mode: Mode) -> DataFrame:
             # Spark infers that `rank` is never null, and Arrow rejects a null struct that has a required field.
             "winner": F.col("winner").cast(ROW_VERSION),
             "sent": F.col("sent").cast(_SENT),
-            "waited_for": F.col("waits_for"),
         }
     )
 

@@ -8,8 +8,7 @@ from typing import Any
 from pyspark.sql import Column, DataFrame
 from pyspark.sql import functions as F
 
-from pfspark.rules import row_versions
-from pfspark.rules.row_decisions import Edit, RowAction, Wait
+from pfspark.rules.row_decisions import Edit, RowAction, Wait, counted_hash
 from pfspark.spark.graph.dag import rule
 
 _PART_BITS = 22
@@ -19,7 +18,8 @@ _PART_BITS = 22
 _IS_VALID_ROW = f"current is not null and edit is distinct from '{Edit.INVALID}'"
 _HAS_OTHER_VERSION = "winner is not null and (sent is null or sent.rank < 0)"
 """In a first pass, whether the folder knows a key. The table's own version then yields."""
-_IS_DELETED_HERE = f"edit in ('{Edit.SENT}', '{Edit.WITHHELD}') and current is null and had_row"
+_IS_EDITED = f"edit in ('{Edit.SENT}', '{Edit.WITHHELD}')"
+_IS_DELETED_HERE = f"{_IS_EDITED} and current is null and had_row"
 
 
 def _count_if(condition: str) -> Any:
@@ -35,6 +35,7 @@ class Totals:
         invalid_rows: The number of rows whose key is null or not unique.
         added_hashes: The sum of the hashes of the rows that are written.
         removed_hashes: The sum of the hashes of the rows that are overwritten or removed.
+        counted_rows: By how much the rows of the table's checksum grow, and `counted_hashes` the sum of their hashes.
         new_conflicts: The number of versions that begin to lose, and `ended_conflicts` of those that cease to.
     """
 
@@ -53,6 +54,7 @@ class Totals:
         f"winner is not null and winner.hash is null and (losers is not null or (edit = '{Edit.WITHHELD}' and current is null))"
     )
     oversized: int = _count_if(f"edit = '{Edit.OVERSIZED}'")
+    new_rows: int = _count_if(f"{_IS_EDITED} and current is not null and startswith(waited_for, '{Wait.SEND}') is not true")
     shown_edits: int = _count_if(f"edit = '{Edit.SENT}' and current is not null and action is null")
 
     # The folder's winners
@@ -89,6 +91,8 @@ class Totals:
     # The records
     updated_records: int = _count_if("is_updated")
     new_keys: int = _count_if("is_updated and recorded_row is null")
+    counted_rows: int = 0
+    counted_hashes: int = 0
     new_conflicts: int = 0
     ended_conflicts: int = 0
     waited_rows: int = _count_if("waited_for is not null and recorded_row")
@@ -123,14 +127,21 @@ def sum_of_hashes(hashes: Column) -> Column:
     return total.cast("decimal(38,0)")
 
 
+def growth_of_checksum() -> list[Column]:
+    """Return the aggregates `counted_rows` and `counted_hashes`: what some new records add to the checksum of a table."""
+    after, before = counted_hash(), F.col("counted_before")
+    hashes = sum_of_hashes(after) - sum_of_hashes(before)
+    return [(F.count(after) - F.count(before)).alias("counted_rows"), hashes.cast("string").alias("counted_hashes")]
+
+
 @rule(
     f"{', '.join(f'{name} bigint' for name in CONDITIONS)}, invalid_rows bigint, new_conflicts bigint, ended_conflicts bigint, "
-    "added_hashes string, removed_hashes string"
+    "added_hashes string, removed_hashes string, counted_rows bigint, counted_hashes string"
 )
 def totals(decisions: DataFrame) -> DataFrame:
     """Return one row with the fields of `Totals`. The sums are text, because they exceed 64 bits."""
     is_written, is_removed = F.col("action") == RowAction.WRITE, F.col("action") == RowAction.REMOVE
-    growth = F.col("conflicts") - F.col("conflicts_before")
+    growth = F.col("conflicts") - F.coalesce("conflicts_before", F.lit(0))
     return decisions.agg(
         *(F.count_if(F.expr(condition)).alias(name) for name, condition in CONDITIONS.items()),
         F.coalesce(F.sum(F.when(F.col("edit") == Edit.INVALID, F.col("copies"))), F.lit(0)).alias("invalid_rows"),
@@ -138,10 +149,15 @@ def totals(decisions: DataFrame) -> DataFrame:
         F.coalesce(F.sum(F.greatest(-growth, F.lit(0))), F.lit(0)).alias("ended_conflicts"),
         sum_of_hashes(F.when(is_written, F.col("target"))).cast("string").alias("added_hashes"),
         sum_of_hashes(F.when(is_written | is_removed, F.col("current"))).cast("string").alias("removed_hashes"),
+        *growth_of_checksum(),
     )
 
 
-@rule("conflicts bigint")
-def count_conflicts(records: DataFrame) -> DataFrame:
-    """Return one row with the number of losing versions in some current records."""
-    return records.agg(F.coalesce(F.sum(row_versions.count_conflicts()), F.lit(0)).alias("conflicts"))
+@rule("conflicts bigint, rows bigint, hashes string")
+def count_records(records: DataFrame) -> DataFrame:
+    """Return one row with the number of losing versions in all current records of a table, and with its checksum."""
+    return records.agg(
+        F.coalesce(F.sum("conflicts_before"), F.lit(0)).alias("conflicts"),
+        F.count("counted_before").alias("rows"),
+        sum_of_hashes(F.col("counted_before")).cast("string").alias("hashes"),
+    )

@@ -31,6 +31,7 @@ CASES = {
     "a deleted rival": ([version("A", 1, 2, 10), version("B", 1, 1, 20), version("C", 1, 3, None, A=1)], ["B1", "C1"]),
     "a resolved conflict": ([version("A", 1, 2, 10), version("B", 1, 1, 20), version("C", 1, 0, 30, A=1, B=1)], ["C1"]),
 }  # fmt: skip
+CURRENT = f"{row_decisions.RECORD}, {row_decisions.AS_STORED}"
 RECEIVING = Mode(Situation.ROUTINE, Allowed.NOTHING, Allowed.ROWS_AND_DELETIONS, is_full=False, has_mixed_columns=False)
 
 
@@ -54,7 +55,7 @@ def test_winner_and_losers_depend_on_neither_order_nor_repetition(spark):
         decided = row_decisions.decide(
             Relation.empty(struct(ROWS)).node, **nothing, settings=Relation.of([{"writer": "Z"}], SETTINGS).node, mode=RECEIVING,
             incoming=row_versions.by_key(Relation.of(versions, row_versions.VERSIONS).node, are_keys_unique=False),
-            records=Relation.of(records.values(), f"{row_decisions.RECORD}, recorded_row boolean").node,
+            records=Relation.of(records.values(), CURRENT).node,
         )  # fmt: skip
         records |= {row["key"]: row for row in evaluator.collect(decided).to_pylist()}
     heads = {
@@ -82,7 +83,7 @@ def decisions(spark, mode, rows, versions, records, **settings):
         Relation.of([{"key": key, "hash": hash} for key, hash in rows.items()], ROWS).node,
         changed=Relation.empty(struct(CHANGED)).node, targets=Relation.empty(struct(TARGETS)).node,
         incoming=row_versions.by_key(Relation.of(versions, row_versions.VERSIONS).node, are_keys_unique=False),
-        records=Relation.of(records, f"{row_decisions.RECORD}, recorded_row boolean").node,
+        records=Relation.of(records, CURRENT).node,
         settings=Relation.of([settings], SETTINGS).node, mode=mode,
     )  # fmt: skip
     return {row["key"]: row for row in Evaluator(spark).collect(decided).to_pylist()}

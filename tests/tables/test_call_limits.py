@@ -16,11 +16,11 @@ from pfspark.lake.syncs import Syncs
 from pfspark.query.syncs.call_limits import CallLimits, Grant
 from pfspark.sync.control.options import Options
 from pfspark.sync.replicate.permissions import Choices, Permissions, after_call
+from tests.support.failures import rejoin
 from tests.support.lake_contents import in_any_file
 from tests.support.processes import ROOT, environment
 from tests.support.schemas import settle
 from tests.support.table_sync import commits
-from tests.tables.test_catch_up import rejoin
 
 ROWS = "SELECT int(id), 'old' AS v FROM range(0, 3, 1, 1)"
 SECRETS = "SELECT 1 AS id, 'secret-salary' AS v"

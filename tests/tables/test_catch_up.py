@@ -1,7 +1,6 @@
 """A new or rejoined site has its tables after four calls without the clock advancing, and says until then for whom it waits."""
 
 import logging
-import shutil
 import threading
 
 import pytest
@@ -9,17 +8,12 @@ import pytest
 from pfspark.lake.syncs import Syncs
 from pfspark.sync.control import activity
 from pfspark.sync.replicate import member
+from tests.support.failures import rejoin
 from tests.support.schemas import Schema, assert_equal_without_problems, schemas
 from tests.support.syncs import watching
 
 KEYS = {"t": "id"}
 ROWS = "SELECT int(id), 'old' AS v FROM range(0, 3, 1, 1)"
-
-
-def rejoin(site: Schema, *, keeps_tables: bool = False) -> None:
-    site.sites.destroy(site.host), site.sites.init(site.host, rejoin=True)
-    if not keeps_tables:
-        shutil.rmtree(site.path)
 
 
 def add_host(site: Schema, host: str) -> Schema:

@@ -6,9 +6,9 @@ from deltalake import DeltaTable
 
 from pfspark import cli
 from pfspark.lake.syncs import Syncs
+from tests.support.failures import rejoin
 from tests.support.schemas import assert_equal_without_problems, schemas, settle
 from tests.support.table_sync import OLD, commits, forget_logs, session_setting
-from tests.tables.test_catch_up import rejoin
 
 KEYS = {"t": "id"}
 

@@ -90,6 +90,37 @@ class LastPass(BaseModel, frozen=True):
     skip_reason: str = ""
 
 
+class TableSum(BaseModel, frozen=True):
+    """What a site publishes about a table, so that the others can compare theirs with it.
+
+    Attributes:
+        applied: A digest of the changes that it has applied. It is empty while the checksum cannot be compared.
+        rows: The number of its rows, and `hashes` the sum of their hashes.
+        writer: The label under which it sends. Each repair gives it another.
+    """
+
+    applied: str
+    rows: int
+    hashes: str
+    writer: str
+
+    def is_comparable(self, other: TableSum) -> bool:
+        """Return whether both tables have applied the same changes, and so must have the same rows."""
+        return bool(self.applied) and self.applied == other.applied
+
+    def contradicts(self, other: TableSum) -> bool:
+        """Return whether the two tables have parted."""
+        return self.is_comparable(other) and (self.rows, self.hashes) != (other.rows, other.hashes)
+
+
+class Difference(BaseModel, frozen=True):
+    """The finding that a table has other rows than that of another site. It concerns the `writers` that they had then."""
+
+    since: datetime
+    problem: str
+    writers: tuple[str, str]
+
+
 class TableFacts(BaseModel, frozen=True):
     """What the passes over a table have found.
 
@@ -105,6 +136,8 @@ class TableFacts(BaseModel, frozen=True):
         is_dropped: Whether the user was told that another site has dropped it.
         unequal_basis: A digest of both sides when a pass last found that a rebuilt table differs from the replicated rows.
         can_be_awaited: Whether a release with `tables wait` has recorded this.
+        sum: What the other sites compare their tables with, unless an earlier release has made the last pass with work.
+        differences: What such comparisons have found here, by the other site's store.
     """
 
     pair: str
@@ -122,6 +155,8 @@ class TableFacts(BaseModel, frozen=True):
     is_dropped: bool = False
     unequal_basis: str = ""
     can_be_awaited: bool = False
+    sum: TableSum | None = None
+    differences: dict[str, Difference] = {}
 
 
 class Verified(NamedTuple):
@@ -218,6 +253,12 @@ class Health(BaseModel, frozen=True):
     def held(self) -> int:
         """The number of held deletions."""
         return sum(each.count for each in self.holds.values())
+
+    @property
+    def folder_names(self) -> set[str]:
+        """The path and any ID of a table's folder. A site may know it by another path, or have recorded it without an ID."""
+        folder_id = self.table.folder if self.table else ""
+        return {self.folder.lower()} | ({folder_id} if folder_id and not folder_id.startswith("@") else set())
 
     @property
     def scope(self) -> dict[str, str]:
@@ -328,6 +369,8 @@ def _problems(snapshot: Snapshot, health: Health, verified: Verified | None) -> 
         yield problem_record(Problem.SKIPPED, skipped, since, f"{details.removesuffix('.')}.")
     if verified and verified.problem and not _has_lapsed(verified, health):
         yield problem_record(Problem.DIFFERS, max(verified.differing, 1), verified.since, f"{verified.problem.rstrip('.')}.")
+    elif differences := sorted(health.table.differences.values() if health.table else (), key=attrgetter("since")):
+        yield problem_record(Problem.DIFFERS, 1, differences[0].since, f"{differences[0].problem}.")
     if overdue := sorted(health.sweeps.overdue.values() if health.sweeps else (), key=attrgetter("since")):
         yield problem_record(Problem.OVERDUE, len(overdue), overdue[0].since, overdue[0].problem)
 

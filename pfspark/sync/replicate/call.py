@@ -36,6 +36,7 @@ from pfspark.sync.replicate.request import SchemaRequest
 from pfspark.sync.replicate.results import table_result
 from pfspark.sync.replicate.sweep import Sweeper, SweptFolder
 from pfspark.sync.store import SchemaFolders
+from pfspark.sync.table.checks.cross_check import OtherSites
 from pfspark.sync.table.checks.next_pass import NotVerifiableError
 from pfspark.sync.table.checks.verification_log import record_verifications
 from pfspark.sync.table.remedies import as_problem
@@ -217,7 +218,8 @@ def _read_shared(request: SchemaRequest, snapshot: Snapshot, parent: Health, ren
     known = {each.id: each for each in sync_health.read(snapshot, org=site.org, store=site.name)}
     awaits_requests = request.options.watch or any(each.holds for each in known.values())
     last_requests = requests.last_of_each(snapshot) if awaits_requests else {}
-    return Shared(site, parent, known, last_requests, PendingHealth(site.tables), ClockWarnings(), renew)
+    other_sites = OtherSites(site, is_watching=request.options.watch)
+    return Shared(site, parent, known, last_requests, PendingHealth(site.tables), ClockWarnings(), renew, other_sites)
 
 
 def _give_sign_of_life(

@@ -32,6 +32,7 @@ from pfspark.sync.replicate.results import TableResult, table_result
 from pfspark.sync.store import Site
 from pfspark.sync.table.change_sets import generations
 from pfspark.sync.table.change_sets.listing import Folder, read_contents
+from pfspark.sync.table.checks.cross_check import OtherSites
 from pfspark.sync.table.checks.verification import Verification, verify
 from pfspark.sync.table.comparing.comparison import equals_replicated
 from pfspark.sync.table.delta.history import History, read_histories
@@ -93,7 +94,7 @@ class Shared:
 
     `parent` is the schema's health. By the ID of each sync (a replicated table or schema) of this site, `known` has its health,
     and `requests` an administrator's last request to it. `pending` collects health rows for one commit, and `renew` extends the
-    lock on the schema.
+    lock on the schema. `other_sites` has the checksums with which the tables are compared.
     """
 
     site: Site
@@ -103,6 +104,7 @@ class Shared:
     pending: PendingHealth
     clock_warnings: ClockWarnings
     renew: Renew
+    other_sites: OtherSites
 
     @property
     def of_tables(self) -> list[Health]:
@@ -237,6 +239,7 @@ def make_pass(member: Member, shared: Shared) -> Outcome:
                 log.report(_waiting_for_first_rows(member))
             else:
                 run_pass(of_pass, Supervisor(log, renew, holds, shared.clock_warnings), observed)
+            log.facts = log.facts and shared.other_sites.check(log.facts, observed.listing.folder, request.commands)
         return log
 
     passes = RecordedPasses(request.store, recorder, run, request.options, shared.renew)
@@ -272,7 +275,9 @@ def make_pass(member: Member, shared: Shared) -> Outcome:
         return Outcome(None, has_edits, is_declined=is_declined)
     if not (notices or request.options.dry_run):
         has_edits |= _leave_former_folders(member, shared, former)
-    result = table_result(counts, " ".join(notices) or None)
+    differences = recorder.health.table.differences.values() if recorder.health.table else ()
+    problems = [*notices, *(as_problem(shown, each.problem) for each in differences)]
+    result = table_result(counts, " ".join(problems) or None)
     if logs and (version := logs[-1].previous_version) is not None:
         result["previous_version"] = version
     return Outcome(result, has_edits)

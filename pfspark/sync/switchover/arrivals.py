@@ -63,6 +63,8 @@ class Arrival:
             return f"At site {self.site}, it is reported as {report.explanation}"
         if report.confirmed is None:
             return f"Site {self.site} has no copy yet. {_KEEP_REPLICATING}"
+        if (ours := self.table.report.sum) and (theirs := report.sum) and ours.contradicts(theirs):
+            return f"It differs from the table of site {self.site}, which has applied the same changes. Verify it at both sites."
         return next((cause for state in report.states for cause in self._waiting_rows(state)), None)
 
     def _waiting_rows(self, state: State) -> Iterator[str]:

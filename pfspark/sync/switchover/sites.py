@@ -14,7 +14,7 @@ from pfspark.model.constants import MIN_TIME
 from pfspark.model.output_schemas import JsonRecord
 from pfspark.model.paths import unescape_name
 from pfspark.query.syncs import sync_health
-from pfspark.query.syncs.sync_health import Health, Problem
+from pfspark.query.syncs.sync_health import Health, Problem, TableSum
 from pfspark.replication.hosts.access import PeerError, read_peer
 from pfspark.replication.hosts.peers import Peer, PeerReader, unreachable
 from pfspark.replication.hosts.topology import Hosts
@@ -50,6 +50,11 @@ class Report:
         return next((each for each in self.states if not each.is_intended), None)
 
     @property
+    def sum(self) -> TableSum | None:
+        """The checksum that the site has published, if any."""
+        return self.health.table.sum if self.health and self.health.table else None
+
+    @property
     def explanation(self) -> str:
         """The problems as sentences, which can be none."""
         return " ".join(each["says"] for each in self.problems)
@@ -63,11 +68,11 @@ class LakeView:
         assert isinstance(snapshot.tables, Tables)
         self._snapshot, syncs = snapshot, sync_health.read(snapshot, org=org)
         self._schemas = [each for each in syncs if each.call]
-        wanted = {name for each in tables for name in _folder_names(each)}
-        relevant = [each for each in syncs if each.table and wanted & _folder_names(each)]
+        wanted = {name for each in tables for name in each.folder_names}
+        relevant = [each for each in syncs if each.table and wanted & each.folder_names]
         self._by_folder = defaultdict[tuple[str, str], list[Health]](list)
         for each in relevant:
-            for name in _folder_names(each):
+            for name in each.folder_names:
                 self._by_folder[each.store, name].append(each)
         self._verified = sync_health.read_verifications(snapshot, relevant)
         pairs = [each.table.pair for each in relevant if each.table]
@@ -78,7 +83,7 @@ class LakeView:
 
         A store has several healths for a folder while a table moves. The latest one counts.
         """
-        found = (each for name in _folder_names(table) for each in self._by_folder[store, name] if target in (None, each.target))
+        found = (each for name in table.folder_names for each in self._by_folder[store, name] if target in (None, each.target))
         health = max(found, key=lambda each: each.row_at or MIN_TIME, default=None)
         parent, _, escaped = table.folder.lower().rpartition("/")
         schemas = [each for each in self._schemas if (each.store, each.folder.lower()) == (store, parent)]
@@ -104,12 +109,6 @@ class LakeView:
         yield from (each for each in self._problems(schema) if each["problem"] == Problem.BLOCKED)
         if schema.call and (text := schema.call.problems.get(name)):
             yield {"problem": str(Problem.SKIPPED), "since": None, "says": f"{Problem.SKIPPED}: {text}"}
-
-
-def _folder_names(health: Health) -> set[str]:
-    """Return the path and any ID of a table's folder. A site may know it by another path, or have recorded it without an ID."""
-    folder_id = health.table.folder if health.table else ""
-    return {health.folder.lower()} | ({folder_id} if folder_id and not folder_id.startswith("@") else set())
 
 
 class Sites:

@@ -63,6 +63,10 @@ class PassLog:
             self.counts["unkept"] += each.rows
             self.reports.left_out(self._path, each.text)
 
+    def report_differences(self) -> None:
+        """Report each site whose table differs from this one as a row that was left out, so that the sync does not succeed."""
+        self.report(*(Notice(each.problem) for each in (self.facts.differences.values() if self.facts else ())))
+
     def health_changes(self) -> dict[str, object]:
         """Return what the pass has found, as updates to the status that `pfspark syncs list` shows."""
         return {"table": self.facts, "sweeps": self.sweeps}

@@ -22,6 +22,7 @@ Before `_carry_out`, only these change anything:
   retires the table, and through `rivals` it withdraws a rejected rebuild.
 - `_create_with_layout` creates an empty copy.
 - `altering` drops the constraints and defaults that the source has dropped or changed, and notes that in the state first.
+- `altered_rows` corrects the records of damaged rows.
 - `reviews` lists a held replacement, first pass or update.
 - `unfit_parts` drops the inherited constraints that the incoming rows violate at this site.
 """
@@ -41,6 +42,7 @@ from pfspark.sync.control.holds import Holds
 from pfspark.sync.control.options import Options
 from pfspark.sync.table.applying import altering, compaction, facts, other_writers, unfit_parts
 from pfspark.sync.table.applying.advice import advise_column_mapping, advise_feed, advise_identity
+from pfspark.sync.table.applying.altered_rows import record_damaged_rows
 from pfspark.sync.table.applying.next_state import next_state
 from pfspark.sync.table.applying.reporting import (
     report_discarded_rows,
@@ -319,6 +321,8 @@ def _synchronize_rows(plan: Plan, supervisor: Supervisor) -> Next:
     """
     observed, request, log = plan.observed, plan.observed.request, supervisor.log
     require_valid_keys(decisions := compare_rows(plan), request, observed.former_state)
+    if record_damaged_rows(plan, decisions):
+        return Next.ANOTHER_ATTEMPT
     decisions = leave_out_oversized_rows(decisions) if request.measures_rows else decisions
     damage, path = find_damage(plan, decisions.totals), request.store.root_path
     limit = Limit(request.options.limit, observed.rebuild, plan.receives_rebuild, observed.state, path, damage)

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from datetime import datetime
 
-from pfspark.query.syncs.sync_health import TableFacts
+from pfspark.query.syncs.sync_health import TableFacts, TableSum
 from pfspark.rules.row_decisions import Wait
 from pfspark.storage.rounds.cursors import from_micros
 from pfspark.sync.records import digest
@@ -27,7 +27,8 @@ def facts_after(plan: Plan, state: State, earlier: TableFacts) -> TableFacts:
     rows = tally.rows if tally.table_rows is None else tally.table_rows
     # A table that only sends never learns that a conflict has ended, so the other sites must report it.
     conflicts = None if tally.conflicts and not plan.may_write and earlier.round is None else tally.conflicts
-    facts = earlier.model_copy(update={"rows": rows, "conflicts": conflicts, "is_dropped": False, "can_be_awaited": True})
+    counts = {"rows": rows, "conflicts": conflicts, "sum": _sum(plan, state)}
+    facts = earlier.model_copy(update=counts | {"is_dropped": False, "can_be_awaited": True})
     # A pass that finds nothing to do returns the very state object that it has observed.
     if has_worked := state is not observed.state or facts.passed_at is None:
         facts = facts.model_copy(update={"passed_at": from_micros(state.step)})
@@ -50,6 +51,18 @@ def facts_after(plan: Plan, state: State, earlier: TableFacts) -> TableFacts:
         behind += [earlier.behind_since] if earlier.behind_since else _commit_times(plan.arrivals.ready)
     position = {"arrived": arrived, "folder": listing.folder.id, "round": snapshot.row.round}
     return facts.model_copy(update=position | {"behind_since": min(behind, default=None)})
+
+
+def _sum(plan: Plan, state: State) -> TableSum | None:
+    """Return what the other sites compare their tables with.
+
+    Two tables may differ for a while if one lacks the successors of pruned rows, or has yet to compose a row of several versions.
+    """
+    if (checksum := state.tally.checksum) is None:
+        return None
+    is_comparable = not (state.superseding or (state.tally.has_waiting_keys and plan.has_mixed_columns))
+    applied = state.applied if is_comparable and state.cursors else ""
+    return TableSum(applied=applied, rows=checksum.rows, hashes=f"{checksum.hashes % 2**64:016x}", writer=state.writer)
 
 
 def _commit_times(manifests: Iterable[Manifest]) -> list[datetime]:

@@ -15,6 +15,7 @@ from pfspark.sync.table.comparing.deletion_limit import Held
 from pfspark.sync.table.life.observation import Observation, Rebuild
 from pfspark.sync.table.notices import Notice
 from pfspark.sync.table.planning.plan import Plan
+from pfspark.sync.table.rows.checksums import Checksum
 from pfspark.sync.table.state.pass_state import State, Tally, UnsentRebuild, next_step
 
 
@@ -28,7 +29,7 @@ def next_state(plan: Plan, decisions: Decisions, held: Held, notices: Sequence[N
     last, table = observed.state, observed.table
     earlier = [each for each in (last, observed.former_state) if each]
     sends_deletions = observed.request.options.allowed_to_send is Allowed.ROWS_AND_DELETIONS
-    tally = _tally(decisions, _conflicts_before(observed))
+    tally = _tally(decisions, *_sums_before(observed))
     state = State(
         step=next_step(max((each.step for each in observed.records.states), default=0)),
         tally=tally,
@@ -142,8 +143,8 @@ def _superseding(plan: Plan, cursors: Mapping[str, int]) -> dict[str, int]:
     return {writer: number for writer, number in sorted(numbers) if cursors.get(writer, START) < number}
 
 
-def _tally(decisions: Decisions, conflicts: int) -> Tally:
-    """Return the running counts of keys, rows and records after the pass. `conflicts` is the number of conflicts before it."""
+def _tally(decisions: Decisions, conflicts: int, checksum: Checksum) -> Tally:
+    """Return the running counts of keys, rows and records after the pass, given the `conflicts` and the `checksum` before it."""
     before, totals = decisions.subject.tally, decisions.totals
     # `stored` counts all records. `writes` and `recent` count the passes and the records that later merges still cover.
     # `unchecked` counts the row versions since the last search for superseded ones.
@@ -158,6 +159,7 @@ def _tally(decisions: Decisions, conflicts: int) -> Tally:
         table_rows=decisions.implied_rows + totals.written - totals.overwritten - totals.removed,
         unchecked=before.unchecked + totals.sent + decisions.inputs.reader.count,
         conflicts=conflicts + totals.new_conflicts - totals.ended_conflicts,
+        checksum=checksum + Checksum(rows=totals.counted_rows, hashes=totals.counted_hashes),
         waiting={
             Wait.SEND: before.waiting.get(Wait.SEND, 0) - totals.waited_to_send + totals.wait_to_send,
             Wait.WRITE: before.waiting.get(Wait.WRITE, 0) - totals.waited_to_write + totals.wait_to_write,
@@ -165,13 +167,14 @@ def _tally(decisions: Decisions, conflicts: int) -> Tally:
     )
 
 
-def _conflicts_before(observed: Observation) -> int:
-    """Return how many row versions had lost a conflict before this pass.
+def _sums_before(observed: Observation) -> tuple[int, Checksum]:
+    """Return how many row versions had lost a conflict before this pass, and the checksum of the table.
 
-    The state normally has that count. If an earlier release has stored it without one, the records are scanned.
+    The state normally has both. If an earlier release has stored it without them, the records are scanned.
     """
-    evaluator = observed.lookup.evaluator
-    if observed.tally.conflicts is not None or not observed.tally.keys:
-        return observed.tally.conflicts or 0
-    records = row_decisions.current_records(observed.records.stored_in(observed.state).node)
-    return int(evaluator.collect(evaluator.run_few(row_totals.count_conflicts(records)))["conflicts"][0].as_py())
+    evaluator, tally = observed.lookup.evaluator, observed.tally
+    if not tally.keys or (tally.conflicts is not None and tally.checksum is not None):
+        return tally.conflicts or 0, tally.checksum or Checksum()
+    records = row_decisions.current_records(observed.records.of_state(observed.state).node)
+    [sums] = evaluator.collect(evaluator.run_few(row_totals.count_records(records))).to_pylist()
+    return sums["conflicts"], Checksum(rows=sums["rows"], hashes=int(sums["hashes"]))

@@ -50,7 +50,7 @@ _LEFT_OUT = {
         "Pause them, or partition the table so that they write to other partitions, and then {repeat}",
     ),
     RowAction.ALTERED: (
-        "stored with other values than pfspark has written",
+        "stored with other values than were replicated, although no user's statement has changed them",
         "These values are not sent. Correct the rows here, or change them at another site, and then {repeat}",
     ),
 }

@@ -8,12 +8,13 @@ stores them as intended, then writes the user's table, and then confirms them. A
 from __future__ import annotations
 
 import logging
+from collections.abc import Mapping
 
 from pfspark.sync.control.options import Reports
 from pfspark.sync.store import Store
 from pfspark.sync.table.applying.advice import advise_column_mapping, advise_omission
 from pfspark.sync.table.applying.confirmation import confirm
-from pfspark.sync.table.change_sets.batches import BatchReader, Digest, digests_of
+from pfspark.sync.table.change_sets.batches import BatchReader, Digest, checksum_of, digests_of
 from pfspark.sync.table.change_sets.listing import Position, list_change_sets, open_folder
 from pfspark.sync.table.comparing.decisions import Decisions
 from pfspark.sync.table.comparing.replacement import Replacement
@@ -94,12 +95,16 @@ def write(
     table = observed.written_table if replacement and keeps_rows else _prepare_table(plan, has_writes=amount > 0)
     if table and observed.table:
         state = state.with_definition_of(table)
+    # `shared` is set only in a large first copy.
+    batches = _batches_of_first_copy(request.store, decisions.inputs.reader, state) if decisions.shared else None
+    if batches:
+        state = state.with_checksum(checksum_of(batches.values()))
     if keeps_rows:
-        _append_records(observed.records, request.store, decisions, state)
+        _append_records(observed.records, decisions, state, batches)
         return state
     marker, intention = request.marker(state.step, state.generation), _intention(decisions, table)
     intended = state.intending(intention, marker)
-    _append_records(observed.records, request.store, decisions, intended)
+    _append_records(observed.records, decisions, intended, batches)
     reports.progress(0, amount)
     writes = Writes(
         rows_to_write(decisions, composed), amount, plan.columns.schema, plan.columns.key, marker, decisions.inputs.keys
@@ -252,14 +257,13 @@ def _append_confirmation(observed: Observation, table: UserTable, intended: Stat
     return None if confirmation.altered else confirmation.state
 
 
-def _append_records(records: Records, store: Store, decisions: Decisions, state: State) -> None:
+def _append_records(records: Records, decisions: Decisions, state: State, batches: Mapping[str, Digest] | None) -> None:
     """Store a state in one commit with the records that the decisions have changed.
 
-    A large first copy stores the list of its batches instead, from which the record of each key can be derived.
+    A large first copy stores the list of its `batches` instead, from which the record of each key can be derived.
     """
-    # `shared` is set only in a large first copy.
-    if decisions.shared:
-        records.append(state, batches=_batches_of_first_copy(store, decisions.inputs.reader, state))
+    if batches:
+        records.append(state, batches=batches)
     elif decisions.totals.updated_records == decisions.totals.keys:
         records.append(state, decisions.rows)
     else:

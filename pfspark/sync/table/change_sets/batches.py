@@ -6,7 +6,7 @@ Values are in the columns `c0`, `c1`, ... of a portable schema.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import combinations
 from typing import Any
@@ -33,6 +33,7 @@ from pfspark.sync.table.change_sets.manifests import Manifest
 from pfspark.sync.table.remedies import AUDIT
 from pfspark.sync.table.rows import columns, encoding
 from pfspark.sync.table.rows.bounds import BoundedColumn, Bounds, bounded_columns
+from pfspark.sync.table.rows.checksums import Checksum
 from pfspark.sync.table.rows.row_identity import RowIdentity
 from pfspark.sync.table.rows.sizing import listed
 
@@ -51,6 +52,11 @@ class Digest(BaseModel, frozen=True):
     rows: int
     hashes: int
     bounds: Bounds = {}
+
+
+def checksum_of(digests: Iterable[Digest]) -> Checksum:
+    """Return the checksum of the rows in some batches."""
+    return sum((Checksum(rows=each.rows, hashes=each.hashes) for each in digests), Checksum())
 
 
 @dataclass(frozen=True)

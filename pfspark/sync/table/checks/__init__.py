@@ -1,1 +1,1 @@
-"""Verify on request that a table has the replicated rows, and record the result."""
+"""Check that a table has the right rows: against the other sites after each pass, and against its folder on request."""

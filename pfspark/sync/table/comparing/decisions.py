@@ -19,7 +19,7 @@ from pfspark.rules.row_totals import Totals
 from pfspark.spark.data.relation import Relation
 from pfspark.spark.execution.evaluator import Evaluator
 from pfspark.spark.graph.dag import rule
-from pfspark.sync.table.change_sets.batches import digests_of
+from pfspark.sync.table.change_sets.batches import checksum_of, digests_of
 from pfspark.sync.table.change_sets.manifests import SharedVersion
 from pfspark.sync.table.comparing.inputs import Inputs, read_inputs
 from pfspark.sync.table.comparing.scope import Scope, choose_keys
@@ -163,8 +163,7 @@ def _decide_alike(subject: Subject, inputs: Inputs, mode: Mode) -> Decisions | N
     if not inputs.rows.is_empty:
         checksum, sample = Checksum(rows=_count_unique_rows(subject, inputs)), replace(inputs, rows=example)
     elif (manifest := inputs.reader.first_copy) and manifest.shared:
-        digests = digests_of(inputs.reader.listing, inputs.reader.batches).values()
-        checksum = sum((Checksum(rows=each.rows, hashes=each.hashes) for each in digests), Checksum())
+        checksum = checksum_of(digests_of(inputs.reader.listing, inputs.reader.batches).values())
         version = lazy(manifest.shared.add_to(example.frame(evaluator.spark), manifest.writer), row_versions.VERSIONS, 1)
         sample = replace(inputs, incoming=evaluator.run_few(row_versions.by_key(version.node, are_keys_unique=True)))
     else:

@@ -49,8 +49,7 @@ def find_damage(plan: Plan, totals: Totals) -> Damage | None:
 def _removed_at_most(observed: Observation) -> int | None:
     """Return how many rows the users' commits since the last pass can have removed, or None if they do not say."""
     commits = [each for each in observed.user_commits if not each.only_adds_rows]
-    # Some writers count no rows for a statement that removes whole files.
-    are_counted = all(each.operation in ("DELETE", "UPDATE", "MERGE") and each.changed_rows for each in commits)
+    are_counted = all(each.counts_changed_rows for each in commits)
     return sum(each.changed_rows or 0 for each in commits) if are_counted and observed.shows_all_edits else None
 
 

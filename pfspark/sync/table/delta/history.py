@@ -110,6 +110,11 @@ class LoggedCommit(NamedTuple):
         return only_inserts or not self.changes_rows or self.commit.version == 0
 
     @property
+    def counts_changed_rows(self) -> bool:
+        """Whether `changed_rows` includes the rows that it has removed. Some writers count none if they remove whole files."""
+        return self.operation in ("DELETE", "UPDATE", "MERGE") and bool(self.changed_rows)
+
+    @property
     def is_repair(self) -> bool:
         """Whether it has removed missing files from the log, as `FSCK REPAIR TABLE` and the `repair` of delta-rs do."""
         return self.operation.startswith("FSCK")

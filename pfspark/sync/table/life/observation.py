@@ -141,6 +141,13 @@ class Observation:
         return [each for each in self.new_commits if each.changes_rows and not (own and each.marker == own)]
 
     @property
+    def changed_rows(self) -> int | None:
+        """How many rows the `user_commits` have inserted, updated or deleted, or None if they do not say."""
+        commits = self.user_commits
+        are_counted = all((each.only_adds_rows or each.counts_changed_rows) and each.changed_rows is not None for each in commits)
+        return sum(each.changed_rows or 0 for each in commits) if are_counted and self.shows_all_edits else None
+
+    @property
     def is_repaired(self) -> bool:
         """Whether rows may have left the table with lost files, and that has been neither sent nor undone."""
         return any(each.is_repair for each in self.user_commits) or bool(self.state and self.state.has_lost_rows)

@@ -45,6 +45,10 @@ class Writer:
     floor: int
     number: int
 
+    def has_sent_beyond(self, cursors: Mapping[str, int]) -> bool:
+        """Return whether it has sent a change set that records with these cursors lack, as an interrupted pass has."""
+        return any(each.follows(cursors) for each in self.change_sets)
+
     def lacks_proof(self, cursors: Mapping[str, int]) -> bool:
         """Return whether versions that it has sent were pruned before the records had them. Their rows then look like edits."""
         return any(each.superseded_by is not None and each.follows(cursors) for each in self.change_sets)

@@ -17,6 +17,7 @@ from pyspark.sql.types import StructType
 
 from pfspark.rules.row_decisions import Wait
 from pfspark.storage.delta import local_files
+from pfspark.sync.records import digest
 from pfspark.sync.table.change_sets.generations import Generation
 from pfspark.sync.table.change_sets.listing import Folder, Position
 from pfspark.sync.table.change_sets.manifests import Manifest, SharedVersion
@@ -49,6 +50,7 @@ class Tally:
         table_rows: The rows that the table has, including those that wait to be sent. A release that did not count them has
             not sorted its records either.
         conflicts: The losing versions, unless a release has not counted them.
+        checksum: That of the `row_decisions.counted_hash` of all keys, unless a release has not kept it.
     """
 
     keys: int = 0
@@ -61,6 +63,7 @@ class Tally:
     waiting_rows: int = 0
     table_rows: int | None = None
     conflicts: int | None = None
+    checksum: Checksum | None = None
 
     @property
     def has_waiting_keys(self) -> bool:
@@ -212,6 +215,11 @@ class FolderPosition:
     past_gaps: list[str] = field(default_factory=list)
     superseding: dict[str, int] = field(default_factory=dict)
     announcer: str | None = None
+
+    @property
+    def applied(self) -> str:
+        """A digest that is equal at all sites which have applied the same changes."""
+        return digest(self.generation and self.generation.id, sorted(self.cursors.items()), sorted(self.past_gaps))
 
     def position_in(self, folder: Folder) -> Position:
         """Return the cursors with which to list the folder, and the ranges of changes that the listing may skip.
@@ -385,6 +393,14 @@ class State(TablePosition, FolderPosition, PassSummary):
     def with_altered_rows(self, tally: Tally) -> State:
         """Return this state with the counts that include the rows which its write has altered. The next pass reports these."""
         return replace(self, tally=tally).revisiting_waiting_keys()
+
+    def with_damaged_rows(self, tally: Tally) -> State:
+        """Return the state that follows this one once some of its rows are known to have changed without a commit."""
+        return self._next().with_altered_rows(tally)
+
+    def with_checksum(self, checksum: Checksum) -> State:
+        """Return this state of a large first copy with the checksum of its batches, because no query has added up its rows."""
+        return replace(self, tally=replace(self.tally, checksum=checksum))
 
     def in_doubt(self) -> State:
         """Return this state marked so that the next pass recovers, because a write without records may have followed it."""

@@ -302,7 +302,7 @@ def _with_pair(rows: DataFrame, *, pair: DataFrame) -> DataFrame:
     return rows.crossJoin(F.broadcast(pair.toDF("new_pair"))).withColumn("pair", renamed).select(*rows.columns)
 
 
-@rule(row_decisions.RECORD, adds="recorded_row boolean")
+@rule(row_decisions.RECORD, adds=row_decisions.AS_STORED)
 def _current_of(*keys: DataFrame, stored: DataFrame) -> DataFrame:
     """Return the latest of the `stored` records for each key that occurs in any of the `keys`."""
     wanted = union_all(*(each.select("key") for each in keys))

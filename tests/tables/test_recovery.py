@@ -1,0 +1,129 @@
+"""A site returns to a snapshot or loses its lake, while the others prune what it would have needed."""
+
+from datetime import timedelta
+
+import pytest
+
+from tests.support.failures import Snapshot, arrivals, misdate_last_commit, rejoin
+from tests.support.schemas import assert_equal_without_problems, schemas, settle
+from tests.support.table_sync import FEED
+
+pytestmark = pytest.mark.data_loss
+
+KEYED = FEED | {"pfspark.key": "id"}
+
+
+def numbered(count):
+    return f"SELECT int(id), 'old' AS v FROM range(0, {count}, 1, 1)"
+
+
+def recover(*sites):
+    """Let the sites take turns until none has a problem, and then until they have exchanged what has resulted."""
+    for _ in range(6):
+        for each in sites:
+            each.replicate()
+        if not any(each.problems for each in sites):
+            break
+    assert_equal_without_problems(*sites)
+
+
+@pytest.mark.integration
+def test_machine_that_returns_to_a_snapshot_during_an_outage_loses_no_row(hosts):
+    """Both lives of the machine use the ID 2, and send it under the same version of the table."""
+    eu, us = hosts
+    eu["t"].create(numbered(2), KEYED), eu.replicate(), us.replicate()
+    snapshot = Snapshot(eu)
+    eu["t"].sql("INSERT INTO $t VALUES (2, 'first life'), (3, 'first life')"), eu.replicate(), us.replicate()
+    snapshot.restore_machine()
+    eu["t"].sql("INSERT INTO $t VALUES (2, 'second life'), (4, 'second life')")
+    with eu.sites.unreachable("us"):
+        assert eu.replicate() == {"t": {"rows_sent": 2}}
+    for _ in range(6):
+        eu.replicate(), us.replicate()
+        if not arrivals(eu)["t", "us"]:
+            break
+    assert eu["t"].values() == us["t"].values() == {0: "old", 1: "old", 2: "first life", 3: "first life", 4: "second life"}
+    assert us["t"].conflicts() == [(2, "second life", "eu", False)] and eu.problems == us.problems == {}
+
+
+@pytest.mark.exhaustive
+def test_restored_machine_that_has_pruned_meanwhile_keeps_the_rows_from_before_its_snapshot(hosts):
+    eu, us = hosts
+    eu["t"].create(numbered(6), KEYED), eu.replicate(), us.replicate()
+    snapshot = Snapshot(eu)
+    eu["t"].sql("INSERT INTO $t VALUES (7, 'first life')"), eu.replicate(), us.replicate()
+    snapshot.restore_machine()
+    with eu.sites.unreachable("us"):
+        for statement in "DELETE FROM $t WHERE id = 5", *(f"UPDATE $t SET v = 'new {n}' WHERE id > 0" for n in range(2)):
+            eu["t"].sql(statement), eu.replicate()
+        assert len(eu["t"].batches()) < 4
+    recover(eu, us)
+    assert us["t"].values() == {0: "old", 7: "first life"} | dict.fromkeys(range(1, 5), "new 1") and us["t"].conflicts() == []
+
+
+@pytest.mark.exhaustive
+def test_restored_lake_that_reads_no_peer_sends_nothing_that_its_table_has_received(hosts):
+    eu, us = hosts
+    eu["t"].create(numbered(3), {"pfspark.key": "id"}), eu.replicate(), us.replicate()
+    snapshot = Snapshot(us)
+    eu["t"].sql("UPDATE $t SET v = 'new'"), eu.replicate(), us.replicate()
+    eu["t"].sql("DELETE FROM $t WHERE id = 0", "UPDATE $t SET v = 'newer' WHERE id = 1"), eu.replicate()
+    snapshot.restore_lake()
+    us["t"].sql("INSERT INTO $t VALUES (3, 'us')")
+    with us.sites.unreachable("eu"):
+        assert us.replicate() == {} and "site eu cannot be reached" in us.problems["t"]
+    recover(us, eu)
+    assert eu["t"].values() == {1: "newer", 2: "new", 3: "us"} and eu["t"].conflicts() == []
+
+
+@pytest.mark.integration
+def test_rejoined_site_tells_old_rows_from_edits_although_their_versions_are_pruned(hosts):
+    """The copy also has a constraint that the pruned change sets no longer show."""
+    eu, us = hosts
+    eu["t"].create(numbered(10), KEYED).sql("ALTER TABLE $t ADD CONSTRAINT small CHECK (id < 20)")
+    eu.replicate(), us.replicate()
+    eu["t"].sql("ALTER TABLE $t DROP CONSTRAINT small", "DELETE FROM $t WHERE id < 4", "UPDATE $t SET v = 'new'")
+    eu.replicate()
+    eu["t"].sql("INSERT INTO $t VALUES (20, 'new')", "UPDATE $t SET v = 'newer'"), eu.replicate()
+    assert len(eu["t"].batches()) < 3
+    us["t"].sql("INSERT INTO $t VALUES (10, 'us')")
+    rejoin(us, keeps_tables=True)
+    for _ in range(3):
+        us.replicate(), eu.replicate()
+    assert us.replicate() == {"t": {"rows_sent": 1, "rows_written": 7, "rows_removed": 4}} and us.problems == {}
+    assert us["t"].values() == dict.fromkeys([*range(4, 10), 20], "newer") | {10: "us"} and us["t"].conflicts() == []
+
+
+@pytest.mark.exhaustive
+def test_rejoined_site_sends_an_edit_as_such_if_its_earlier_version_cannot_be_read(hosts):
+    eu, us = hosts
+    eu["t"].create(numbered(3), KEYED), eu.replicate(), us.replicate()
+    us["t"].sql("UPDATE $t SET v = 'us' WHERE id = 0", "DELETE FROM $t WHERE id = 1")
+    for each in us["t"].spark.sql(f"SELECT * FROM {us['t'].name} VERSION AS OF 0").inputFiles():
+        (us["t"].path / each.rpartition("/")[2]).unlink()
+    rejoin(us, keeps_tables=True), recover(us, eu)
+    assert eu["t"].values() == {0: "us", 2: "old"} and eu["t"].conflicts() == []
+
+
+@pytest.mark.exhaustive
+def test_verification_waits_for_the_deletions_that_a_pruned_change_set_relies_on(spark, tmp_path):
+    with schemas(spark, tmp_path, "eu", "us", "ap") as (eu, us, ap):
+        eu["t"].create(numbered(20), KEYED), eu.replicate(), us.replicate(), ap.replicate(), eu.replicate()
+        ap["t"].sql("DELETE FROM $t WHERE id < 15"), ap.replicate(), eu.replicate()
+        with us.sites.unreachable("ap"):
+            us.lake.run(flush=True)
+            assert "differing" not in us.replicate(verify=True).get("t", {}) and "cannot be verified yet" in us.problems["t"]
+        settle(us, eu, ap)
+        assert len(us["t"].rows()) == 5 and not any(arrivals(us).values()) and us.failed_check() == ""
+
+
+@pytest.mark.parametrize("lead", [timedelta(days=365), pytest.param(timedelta(seconds=40), marks=pytest.mark.exhaustive)])
+@pytest.mark.integration
+def test_commit_under_a_wrong_clock_decides_no_later_conflict(pair, lead):
+    a, b = pair
+    a.sql("UPDATE $t SET v = 'misdated' WHERE id = 0"), misdate_last_commit(a, lead)
+    a.sql("UPDATE $t SET v = 'earlier' WHERE id = 1")
+    b.sql("UPDATE $t SET v = 'later' WHERE id IN (1, 2)")
+    a.sql("UPDATE $t SET v = 'latest' WHERE id = 2")
+    a.send(), b.sync()
+    assert b.conflicts() == [(1, "earlier", "A", False), (2, "later", "B", False)]
