@@ -192,6 +192,13 @@ def with_hash_in(instances: DataFrame, *, rows: DataFrame) -> DataFrame:
     return ranked.join(row_instances.count_copies(rows), "hash").where("position <= copies").select("key")
 
 
+@rule("key string")
+def replaced_by_equal_rows(decisions: DataFrame) -> DataFrame:
+    """Return the instances whose deletion has arrived together with an equal new row, one for each of these."""
+    written = decisions.where(CONDITIONS["written"]).select(F.col("target").alias("hash"))
+    return with_hash_in(decisions.where(CONDITIONS["received_deletions"]).select("key"), rows=written)
+
+
 UPDATES = "writer string, above bigint, last bigint, applied bigint, is_incoming boolean"
 """The numbers of a change set whose deletions may be parts of updates, and the number up to which the table has its writer's."""
 

@@ -57,12 +57,14 @@ class Wait(StrEnum):
 
 YIELDING = f"{Wait.SEND}, yielding"
 """The `waits_for` of a row that must lose to the folder's version even if only a later pass sends it. See `Situation`."""
+REPEATED = f"{Wait.SEND}, repeated"
+"""The `waits_for` of a deletion that was sent and then withdrawn. The limit has let it pass before."""
 ALTERED = f"{Wait.WRITE}, altered"
 """The `waits_for` of a row that has changed although no user has edited it: by the sync's own write, or by damage."""
 UNFIT = f"{Wait.WRITE}, unfit"
 """The `waits_for` of a winner that the table's partitioning cannot hold. Only a full pass looks up its values again."""
 DISCARDED = f"{Wait.WRITE}, discarded"
-"""The `waits_for` of a row that a rejected overwrite has written. It gives way to the winner, or is removed if there is none."""
+"""The `waits_for` of a row from a rejected overwrite or a withdrawn edit. It gives way to the winner, or else is removed."""
 
 
 class Edit(StrEnum):
@@ -195,40 +197,6 @@ def as_settled_records(versions: DataFrame) -> DataFrame:
         "waits_for": "string",
     }
     return known.withColumns({name: F.lit(None).cast(kind) for name, kind in unused.items()})
-
-
-@rule(row_versions.VERSIONS, adds="position bigint", inline=True)
-def proven_versions(versions: DataFrame, *, written: DataFrame, settings: DataFrame, written_cn: DataFrame) -> DataFrame:
-    """Return the versions that the table is known to have had, each with a `position` in its history.
-
-    These are the table's own, and those that equal its rows after a write of the sync that the records lack. `written` has
-    these rows, and `written_cn` has the number of that commit, or no row if there is none.
-    """
-    # Doubling leaves room to place a write after the versions that were sent with the same commit's number.
-    marked = versions.crossJoin(F.broadcast(settings))
-    own = marked.where("origin = writer").withColumn("position", 2 * F.col("cn"))
-    others = marked.where("origin != writer").crossJoin(F.broadcast(written_cn))
-    equal = others.join(written.withColumnRenamed("hash", "written"), "key", "left").where("hash <=> written")
-    columns = (*versions.columns, "position")
-    return own.select(*columns).union(equal.withColumn("position", 2 * F.col("written_cn") + 1).select(*columns))
-
-
-@rule(amends="records", needs=("proven",))
-def with_proven(records: DataFrame, *, proven: DataFrame) -> DataFrame:
-    """Bring the records up to date with the `proven_versions` that they have not seen."""
-    explicit = records.withColumn("explicit", F.coalesce("seen", row_versions.all_known()))
-    number = F.struct("origin", "cn")
-    known = proven.join(explicit.select("key", "explicit"), "key", "left")
-    new = known.where(~predecessors.covers(or_empty(F.col("explicit")), number)).groupBy("key").agg(
-        F.max(F.struct("position", "hash")).alias("last"),
-        F.flatten(F.collect_list(F.array_append(or_empty(F.col("predecessors")), number))).alias("lineage"),
-    )  # fmt: skip
-    is_proven, seen = F.col("last").isNotNull(), predecessors.merged(F.concat(or_empty(F.col("explicit")), F.col("lineage")))
-    columns = {
-        "hash": F.when(is_proven, F.col("last.hash")).otherwise(F.col("hash")),
-        "seen": F.when(is_proven, seen).otherwise(F.col("seen")),
-    }
-    return explicit.join(new, "key", "full").withColumns(columns).select(*records.columns)
 
 
 @rule(_DECISIONS, drives=("rows", "changed", "incoming", "records"))
@@ -472,7 +440,7 @@ def _with_records(rows: DataFrame, mode: Mode) -> DataFrame:
         {
             **new,
             "needs_values": F.col("target").isNotNull() & (is_contested | is_rewritten),
-            "is_updated": F.col("version").isNotNull() | _is_sent() | ~is_same,
+            "is_updated": F.col("version").isNotNull() | _is_sent() | ~is_same | F.lit(mode.situation.is_recovery),
             "conflicts": row_versions.count_conflicts(),
             "had_row": F.col("hash").isNotNull(),
             "was_present": F.when(F.col("commit_cn").isNull(), current).otherwise(F.col("hash_before")).isNotNull(),

@@ -7,17 +7,30 @@ shows how many rows have each hash, and `with_keys` decides which instances thos
 
 from __future__ import annotations
 
+from enum import Enum, auto
+
 from pyspark.sql import Column, DataFrame, Window
 from pyspark.sql import functions as F
 
 from pfspark.rules import predecessors
-from pfspark.rules.row_decisions import CHANGED, ROWS, Wait, is_waiting
+from pfspark.rules.row_decisions import CHANGED, DISCARDED, ROWS, Wait, is_waiting
 from pfspark.spark.graph.dag import rule
 
 HASHES = "hash bigint"
 POSITIONS = "hash bigint, position int"
 PREFIX = "prefix string, writer string"
 """One row with the start of new keys, and the writer that makes them."""
+
+
+class Candidates(Enum):
+    """The instances for which a row of a table can be taken."""
+
+    PRESENT = auto()
+    """Those that the table had at the last pass."""
+    FORMER = auto()
+    """Also those that it has had and whose deletion is sent, because a RESTORE brings those very rows back."""
+    ALL = auto()
+    """Also those that it is not known to have had, as in a first pass."""
 
 
 def new_key(prefix: Column) -> Column:
@@ -90,33 +103,30 @@ def without_unsent_deletions(records: DataFrame) -> DataFrame:
 
 
 @rule(ROWS, inline=True)
-def with_keys(rows: DataFrame, *, records: DataFrame, versions: DataFrame, prefix: DataFrame, pairs: bool) -> DataFrame:
+def with_keys(rows: DataFrame, *, records: DataFrame, versions: DataFrame, prefix: DataFrame, among: Candidates) -> DataFrame:
     """Return the instances that the table has, given the `POSITIONS` of its rows. A row that matches no known one is new.
 
     The instances that it had come first, and of these the ones that no site has deleted. All sites thus take the same instance
-    for deleted, so a row that two of them delete is deleted once.
+    for deleted, so a row that two of them delete is deleted once. A withdrawn instance that a site has deleted precedes its twin.
 
     Args:
         rows: The `POSITIONS` of all rows.
         records: All current records.
         versions: The incoming `row_versions.VERSIONS`.
         prefix: The `PREFIX`.
-        pairs: Whether a row can also be an instance that the table is not known to have had, as in a first pass.
+        among: The instances that a row can be.
     """
     arrived = versions.groupBy("key").agg(
         F.bool_or(F.isnull("hash")).alias("is_deleted"), F.collect_set("origin").alias("origins")
     )
     known = records.join(arrived, "key", "full").crossJoin(F.broadcast(prefix))
-    if not pairs:
-        known = known.where(F.col("hash").isNotNull() | is_waiting(Wait.SEND))
+    if among is not Candidates.ALL:
+        is_former = F.lit(among is Candidates.FORMER) & F.expr("winner is not null and winner.hash is null")
+        known = known.where(F.col("hash").isNotNull() | is_waiting(Wait.SEND) | is_former)
     has_deletion = F.expr("is_deleted is true or (winner is not null and winner.hash is null)")
-    ranked = known.select(
-        "key",
-        F.coalesce("hash", hash_in_key()).alias("hash"),
-        F.struct(~_is_in_table(), F.isnull("hash"), has_deletion, F.expr("array_contains(origins, writer) is not true")).alias(
-            "rank"
-        ),
-    )
+    is_discarded, is_own = F.col("waits_for").eqNullSafe(DISCARDED), F.expr("array_contains(origins, writer) is true")
+    rank = F.struct(~_is_in_table(), ~(is_discarded & has_deletion), F.isnull("hash"), has_deletion, ~is_own)
+    ranked = known.select("key", F.coalesce("hash", hash_in_key()).alias("hash"), rank.alias("rank"))
     candidates = with_positions(ranked, F.col("rank"), F.desc("key"))
     matched = rows.join(candidates, ["hash", "position"], "left").crossJoin(F.broadcast(prefix))
     return matched.select(F.coalesce("key", new_key(F.col("prefix"))).alias("key"), "hash")
@@ -152,7 +162,7 @@ def with_recounted_keys(
         records=records.join(changed, "key", "left_semi"),
         versions=versions,
         prefix=prefix,
-        pairs=False,
+        among=Candidates.PRESENT,
     )
 
 

@@ -7,7 +7,6 @@ from pfspark.sync.table.planning.plan import Plan
 from tests.support.failures import arrivals
 from tests.support.schemas import assert_equal_without_problems
 from tests.support.table_sync import commits
-from tests.support.thresholds import at_any_size
 from tests.tables.test_recovery import KEYED, numbered
 
 pytestmark = pytest.mark.data_loss
@@ -38,11 +37,13 @@ def test_damage_that_a_pass_reads_is_not_sent_and_both_sites_report_it(hosts, tm
 
 
 @pytest.mark.exhaustive
-@at_any_size
 @pytest.mark.parametrize("properties", [KEYED, {}], ids=["key", "no key"])
-def test_pass_that_skips_a_change_is_found_and_stays_a_problem_while_the_tables_go_on(hosts, properties, monkeypatch, mend):
+def test_pass_that_skips_a_change_is_found_and_stays_a_problem_while_the_tables_go_on(
+    low_thresholds, hosts, properties, monkeypatch, mend
+):
     """A planted fault moves the cursor of the copy past a change set that it has not read."""
     eu, us = hosts
+    low_thresholds(MAX_CHANGE_SETS=32)  # a compaction would merge the two
     eu["t"].create(numbered(20), properties), eu.replicate(), us.replicate()
     eu["t"].sql("UPDATE $t SET v = 'skipped' WHERE id = 0"), eu.replicate()
     eu["t"].sql("INSERT INTO $t VALUES (20, 'new')"), eu.replicate()

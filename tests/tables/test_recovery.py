@@ -54,11 +54,63 @@ def test_restored_machine_that_has_pruned_meanwhile_keeps_the_rows_from_before_i
     eu["t"].sql("INSERT INTO $t VALUES (7, 'first life')"), eu.replicate(), us.replicate()
     snapshot.restore_machine()
     with eu.sites.unreachable("us"):
-        for statement in "DELETE FROM $t WHERE id = 5", *(f"UPDATE $t SET v = 'new {n}' WHERE id > 0" for n in range(2)):
-            eu["t"].sql(statement), eu.replicate()
-        assert len(eu["t"].batches()) < 4
+        eu["t"].sql("DELETE FROM $t WHERE id = 5", "UPDATE $t SET v = 'new 0' WHERE id = 1"), eu.replicate()
+        eu["t"].sql("UPDATE $t SET v = 'new 1' WHERE id > 0"), eu.replicate()
+        assert len(eu["t"].batches()) == 2  # the first copy is merged with the change set that follows the snapshot
     recover(eu, us)
     assert us["t"].values() == {0: "old", 7: "first life"} | dict.fromkeys(range(1, 5), "new 1") and us["t"].conflicts() == []
+
+
+@pytest.mark.exhaustive
+def test_restored_machine_adds_no_rerun_to_its_load_and_keeps_an_approved_deletion(hosts):
+    """It first only receives, and its table `t` gets another writer before it hears of the first life."""
+    eu, us = hosts
+    eu["load"].create(numbered(4), FEED), eu["t"].create(numbered(8), KEYED), eu["other"].create(numbered(1), KEYED)
+    eu.replicate(max_delete=2), us.replicate()
+    snapshot = Snapshot(eu)
+    eu["load"].sql("INSERT OVERWRITE $t SELECT id, 'first life' FROM $t"), eu["t"].sql("INSERT INTO $t VALUES (8, 'first life')")
+    eu["other"].sql("INSERT INTO $t VALUES (1, 'first life')"), eu.replicate(max_delete=2), us.replicate()
+    snapshot.restore_machine()
+    eu["load"].sql("INSERT OVERWRITE $t SELECT id, 'second life' FROM $t"), eu["t"].sql("DELETE FROM $t WHERE id > 1")
+    eu["other"].sql("INSERT INTO $t VALUES (2, 'second life')")
+    with eu.sites.unreachable("us"):
+        eu.replicate(max_delete=2), eu.decide(t="approve"), eu.replicate(max_delete=2)
+        eu.replicate(tables="other", refill=True)
+    for _ in range(3):
+        eu.replicate(direction="receive"), us.replicate()
+    assert all("it was restored" in each.problems["t"] for each in hosts)
+    eu.replicate(max_delete=2), us.replicate(), eu.replicate(max_delete=2)
+    assert eu.problems == us.problems == {}
+    assert (
+        eu.contents()
+        == us.contents()
+        == {
+            "load": [(id, "second life") for id in range(4)],
+            "t": [(0, "old"), (1, "old"), (8, "first life")],
+            "other": [(0, "old"), (1, "first life"), (2, "second life")],
+        }
+    )
+
+
+@pytest.mark.exhaustive
+def test_row_that_a_restored_lake_has_sent_twice_is_deleted_once_and_for_all(spark, tmp_path):
+    with schemas(spark, tmp_path, "eu", "us", "ap") as (eu, us, ap):
+        eu["log"].create(numbered(1), FEED), eu["t"].create(numbered(1), {"pfspark.key": "id"})
+        eu.replicate(), us.replicate(), ap.replicate()
+        snapshot, tables = Snapshot(eu), ("log", "t")
+        for name in tables:
+            eu[name].sql("INSERT INTO $t VALUES (1, 'twice')")
+        eu.replicate(), ap.replicate()
+        with eu.sites.unreachable("ap"):
+            snapshot.restore_lake()
+            for name in tables:
+                eu[name].sql("INSERT INTO $t VALUES (2, 'once')")
+            eu.replicate(), us.replicate()
+            for name in tables:
+                us[name].sql("DELETE FROM $t WHERE id = 1")
+            us.replicate()
+        recover(eu, us, ap)
+        assert eu.contents() == {name: [(0, "old"), (2, "once")] for name in tables} and eu["t"].conflicts() == []
 
 
 @pytest.mark.exhaustive
@@ -82,10 +134,10 @@ def test_rejoined_site_tells_old_rows_from_edits_although_their_versions_are_pru
     eu, us = hosts
     eu["t"].create(numbered(10), KEYED).sql("ALTER TABLE $t ADD CONSTRAINT small CHECK (id < 20)")
     eu.replicate(), us.replicate()
-    eu["t"].sql("ALTER TABLE $t DROP CONSTRAINT small", "DELETE FROM $t WHERE id < 4", "UPDATE $t SET v = 'new'")
+    eu["t"].sql("ALTER TABLE $t DROP CONSTRAINT small", "DELETE FROM $t WHERE id < 4", "INSERT INTO $t VALUES (20, 'new')")
     eu.replicate()
-    eu["t"].sql("INSERT INTO $t VALUES (20, 'new')", "UPDATE $t SET v = 'newer'"), eu.replicate()
-    assert len(eu["t"].batches()) < 3
+    eu["t"].sql("UPDATE $t SET v = 'newer'"), eu.replicate()
+    assert len(eu["t"].batches()) == 2
     us["t"].sql("INSERT INTO $t VALUES (10, 'us')")
     rejoin(us, keeps_tables=True)
     for _ in range(3):

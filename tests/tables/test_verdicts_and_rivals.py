@@ -255,7 +255,7 @@ def test_rejection_keeps_unsent_rows_that_the_overwrite_has_only_copied(hosts, p
         eu[name].sql("INSERT INTO $t VALUES (9, 'new')", purge)
     eu.replicate(**LIMIT), eu.decide(**dict.fromkeys(names, "reject")), eu.replicate(**LIMIT), us.replicate()
     assert eu.contents() == us.contents() == dict.fromkeys(names, expected)
-    assert caplog.text.count("may have had unsent edits") == 1 and "/before` VERSION AS OF 1`" in caplog.text
+    assert "may have had unsent edits" not in caplog.text
 
 
 @pytest.mark.exhaustive

@@ -239,7 +239,7 @@ def make_pass(member: Member, shared: Shared) -> Outcome:
                 log.report(_waiting_for_first_rows(member))
             else:
                 run_pass(of_pass, Supervisor(log, renew, holds, shared.clock_warnings), observed)
-            log.facts = log.facts and shared.other_sites.check(log.facts, observed.listing.folder, request.commands)
+            log.facts = log.facts and shared.other_sites.check(holds.health, log.facts, member.folder, request.commands)
         return log
 
     passes = RecordedPasses(request.store, recorder, run, request.options, shared.renew)

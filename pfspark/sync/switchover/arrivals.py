@@ -80,6 +80,8 @@ class Arrival:
 
     def _unapplied(self, report: Report) -> str | None:
         """Return which changes the site has not applied, or None if it has reached a goal."""
+        if (ours := self.table.report.confirmed) and any(_is_on_other_branch(each, ours) for each in report.states):
+            return f"It has changes of this site that this lake does not know, as after a restore. {_KEEP_REPLICATING}"
         lacking = [_lacking(report, goal) for goal in self.table.goals.values()]
         stores = lacking[-1] if all(lacking) else {store_of(writer) for each in report.states for writer in each.superseding}
         if not stores:
@@ -137,6 +139,16 @@ class Arrival:
         for each in table.with_history_from(max(applied, oldest_read)).history.after(applied):
             if each.changes_rows and each.changed_rows != 0 and not each.marker:
                 yield from_micros(each.commit.micros)
+
+
+def _is_on_other_branch(theirs: State, ours: State) -> bool:
+    """Return whether another table has applied a change set of this one's writer that its latest state lacks.
+
+    Its cursor then stands for other changes than this table has sent, unless a pass is just about to store its state.
+    """
+    cursor, own_cursor = (each.cursors.get(ours.writer, START) for each in (theirs, ours))
+    tokens = {each.tokens.get(ours.writer) for each in (theirs, ours)} - {None}
+    return cursor > own_cursor or (cursor == own_cursor and len(tokens) > 1)
 
 
 def _lacking(report: Report, goal: State) -> set[str]:

@@ -70,6 +70,8 @@ class AwaitedTable:
             self.health = self.report.health or self.health
             with reporting_failures(f"Table {self.name} cannot be read"):
                 self.start = self._open() if self.report.health else None
+        if latest := self.report.confirmed:  # a recovery may have withdrawn what an earlier state had sent
+            self.goals = {each: goal for each, goal in self.goals.items() if goal.incarnation == latest.incarnation}
         if self._candidate():
             with reporting_failures(f"Table {self.name} cannot be read"):
                 self._add_goal(self._open())
@@ -111,8 +113,7 @@ class AwaitedTable:
         state = self.report.confirmed
         if state is None or state.step == self._examined_step or lineage(state) in self.goals:
             return None
-        has_unsent = state.tally.waiting.get(Wait.SEND) or state.unsent_rebuild or state.has_hidden_edits or state.is_in_doubt
-        return None if has_unsent or state.is_retired else state
+        return state if state.has_sent_all_edits and not state.is_retired else None
 
     def _add_goal(self, table: UserTable | None) -> None:
         """Make the last state a goal if it includes the awaited commits. `table` must have been opened after it was read."""

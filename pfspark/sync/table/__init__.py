@@ -34,6 +34,7 @@ In the folder:
 - A *change set* is the row versions that a writer sends together, in one pass. It is stored as *batches*, which are items of the
   folder. Its *manifest* describes it, and is a property of each batch.
 - A batch's *body* is its rows as one compressed Arrow stream, and is found by its hash.
+- A *fork* is two histories of one writer, whose lake was restored. One of them is then *withdrawn*.
 - A *first copy* is a table's initial load, which is sent as one change set.
 - A *generation* is the change sets since a reseed. Its *founder* is the writer that has started it.
 
@@ -46,7 +47,8 @@ Between passes:
 - A *step* of the records or the state is the increasing number of the pass that wrote them.
 - A pass stores its records and its state as *intended* before it writes the table, and *confirms* them afterwards. They *count*
   only if the write has committed.
-- A *marker* is the unique text in each commit of a pass, by which the sync finds its own commits in the table's history.
+- A *marker* is the unique text in each commit of a pass, by which the sync finds its own commits in the table's history. The
+  *note* that follows it says what the table has sent and applied.
 - A *base* is a large first copy, whose batches stand in for the records of its keys. Only `state` knows of it.
 
 The three repairs:

@@ -20,6 +20,8 @@ Before `_carry_out`, only these change anything:
 - `moves` transfers the records of a table that has moved.
 - `interventions` lists or clears held changes, and stores an unsent rebuild in the state. Through `drops` it announces a drop or
   retires the table, and through `rivals` it withdraws a rejected rebuild.
+- `withdrawal` ends a fork of the table's change sets.
+- `removed_edits` repeats the edits that a rejected overwrite has removed.
 - `_create_with_layout` creates an empty copy.
 - `altering` drops the constraints and defaults that the source has dropped or changed, and notes that in the state first.
 - `altered_rows` corrects the records of damaged rows.
@@ -40,7 +42,7 @@ from pfspark.rules.row_decisions import Situation
 from pfspark.storage import new_locations
 from pfspark.sync.control.holds import Holds
 from pfspark.sync.control.options import Options
-from pfspark.sync.table.applying import altering, compaction, facts, other_writers, unfit_parts
+from pfspark.sync.table.applying import altering, compaction, facts, other_writers, removed_edits, unfit_parts, withdrawal
 from pfspark.sync.table.applying.advice import advise_column_mapping, advise_feed, advise_identity
 from pfspark.sync.table.applying.altered_rows import record_damaged_rows
 from pfspark.sync.table.applying.next_state import next_state
@@ -60,6 +62,7 @@ from pfspark.sync.table.applying.writing import (
     write,
 )
 from pfspark.sync.table.change_sets import rewriting
+from pfspark.sync.table.change_sets.forks import Fork
 from pfspark.sync.table.comparing.comparison import equals_replicated
 from pfspark.sync.table.comparing.decisions import Decisions, compare_rows
 from pfspark.sync.table.comparing.deletion_limit import Held, Limit, limit_deletions, require_valid_keys
@@ -82,7 +85,7 @@ from pfspark.sync.table.life.observation import Observation, observe
 from pfspark.sync.table.life.reseeding import enter_generation
 from pfspark.sync.table.life.ruling import Ruling, rule_on_table
 from pfspark.sync.table.notices import Notice, PassLog
-from pfspark.sync.table.planning.obstacles import find_obstacle, find_rollback
+from pfspark.sync.table.planning.obstacles import find_obstacle, find_rollback, is_caught_up
 from pfspark.sync.table.planning.plan import Plan, has_work, make_plan
 from pfspark.sync.table.planning.situation import classify
 from pfspark.sync.table.remedies import describe_table
@@ -200,19 +203,39 @@ def _attempt(observed: Observation, supervisor: Supervisor) -> Next:
     ruling = rule_on_table(observed, equals_replicated, supervisor.holds, log.facts.unequal_basis)
     if intervene(ruling, supervisor):
         return Next.NOTHING
-    if _has_unfinished_layout(ruling):
-        assert observed.state is not None
+    if state := _state_to_complete(ruling):
         supervisor.renew()
-        finish_layout(observed, observed.state)
+        if state.pending_layout:
+            finish_layout(observed, state)
+        else:
+            removed_edits.repeat(observed, state)
         return Next.ANOTHER_ATTEMPT
     observed = enter_generation(ruling.observed, ruling.action, _key_for(ruling))
+    if observed.action is Action.SYNCHRONIZE and (fork := withdrawal.own_fork(observed)):
+        if _withdraw(observed, fork, supervisor):
+            return Next.ANOTHER_ATTEMPT
+        if not request.options.receives:
+            log.report(withdrawal.describe_fork(fork, request.commands))
+            return Next.NOTHING
+        observed = replace(observed, request=replace(observed.request, options=replace(request.options, direction="receive")))
     classified = classify(observed)
-    if obstacle := find_obstacle(observed, classified.situation):
+    if obstacle := find_obstacle(observed, classified):
         log.report(obstacle)
     # There is nothing to do if the folder has no change sets and this call does not send.
     elif observed.listing.sets or observed.request.options.sends:
         return _follow(make_plan(observed, classified), supervisor)
     return Next.NOTHING
+
+
+def _withdraw(observed: Observation, fork: Fork, supervisor: Supervisor) -> bool:
+    """Withdraw the table's branch of a fork if the site has caught up and the call may send it again. Return whether it has."""
+    options = observed.request.options
+    if not (options.sends and not (options.dry_run or options.reset) and is_caught_up(observed)):
+        return False
+    supervisor.renew()
+    is_withdrawn = withdrawal.withdraw(observed, fork)
+    supervisor.log.has_edits |= is_withdrawn
+    return is_withdrawn
 
 
 def _may_have_moved(observed: Observation) -> bool:
@@ -227,14 +250,14 @@ def _may_have_moved(observed: Observation) -> bool:
     )
 
 
-def _has_unfinished_layout(ruling: Ruling) -> bool:
-    """Return whether this pass must run the ALTER statements that an interrupted pass has left undone.
+def _state_to_complete(ruling: Ruling) -> State | None:
+    """Return the last state if statements must still follow its write: ALTER after a replacement, or edits after a rejection.
 
-    A replacement first overwrites the rows, and then completes the layout. That is resumed only if the table has not been rebuilt
-    or replaced since, and not in a dry run.
+    They run only if the table has not been rebuilt or replaced since, and not in a dry run.
     """
     state, is_unchanged = ruling.observed.state, ruling.action is Action.SYNCHRONIZE and ruling.facts.change is Change.NONE
-    return bool(is_unchanged and state and state.pending_layout) and not ruling.observed.request.options.dry_run
+    is_incomplete = state and (state.pending_layout or state.removed_edits)
+    return state if is_unchanged and is_incomplete and not ruling.observed.request.options.dry_run else None
 
 
 def _key_for(ruling: Ruling) -> tuple[str, ...] | None:
@@ -358,6 +381,8 @@ def _synchronize_rows(plan: Plan, supervisor: Supervisor) -> Next:
         report_discarded_rows(observed, observed.table, f"Undid the overwrite of table {request.name.shown}", discarded, log)
     if confirmed is None:
         return Next.FOLLOW_UP
+    if confirmed.removed_edits and not request.options.dry_run:
+        return Next.ANOTHER_ATTEMPT
     log.counts["known"] = decisions.known_rows + (totals.written if keeps_rows else 0)
     log.report(*standing_notices(plan, confirmed))
     log.facts = log.facts and facts.facts_after(plan, confirmed, log.facts)
@@ -410,7 +435,7 @@ def _carry_out(
     supervisor.renew()
     require_current(observed, has_read_rows=not decisions.inputs.rows.is_empty or totals.sent > 0 or replacement is not None)
     discard_abandoned_write(plan)
-    if send(plan, decisions, held, log.reports):
+    if send(plan, decisions, held, state, log.reports):
         log.has_edits = True
         log.counts.update(pulled=totals.sent_rows, deleted=totals.sent_deletions)
     advise_feed(plan)

@@ -63,7 +63,7 @@ def synchronize(request: Request, reports: Reports, sweep: Sweep) -> Counts:
                 observed = observe(with_options, unused_lookups.pop() if unused_lookups else store.current())
                 run_pass(with_options, Supervisor(log, renew, holds, clock_warnings), observed)
                 other_sites = OtherSites(store, is_watching=options.watch)
-                log.facts = log.facts and other_sites.check(log.facts, observed.listing.folder, request.commands)
+                log.facts = log.facts and other_sites.check(holds.health, log.facts, observed.listing.folder, request.commands)
                 log.report_differences()
                 log.sweeps = holds.health.sweeps
                 if not (options.dry_run or options.is_repair):

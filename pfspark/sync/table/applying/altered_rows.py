@@ -13,7 +13,7 @@ from pyspark.sql import functions as F
 
 from pfspark.rules import row_checks, row_decisions, row_instances, row_totals
 from pfspark.rules.row_decisions import ROWS, Situation, Wait
-from pfspark.rules.row_instances import HASHES
+from pfspark.rules.row_instances import HASHES, Candidates
 from pfspark.rules.row_versions import VERSIONS
 from pfspark.spark.data.conversion import struct
 from pfspark.spark.data.relation import Relation
@@ -41,7 +41,7 @@ def record_damaged_rows(plan: Plan, decisions: Decisions) -> bool:
     request, records = observed.request, observed.records
     if not (table and state and state.commit and decisions.mode.is_full) or request.is_full or request.options.dry_run:
         return False
-    if not _describes_its_commit(plan) or (changed := observed.changed_rows) is None or decisions.totals.new_rows <= changed:
+    if not _describes_its_commit(plan) or observed.new_rows is None or decisions.totals.new_rows <= observed.new_rows:
         return False
     version = state.commit.version
     altered = try_read(
@@ -100,7 +100,7 @@ def compare_versions(table: UserTable, records: Records, intended: State, writte
             records=current,
             versions=Relation.empty(struct(VERSIONS)).node,
             prefix=NewKeys(intended.writer, intended.step).node,
-            pairs=False,
+            among=Candidates.PRESENT,
         )
     if not intended.key or (read is not None and not reads_earlier):
         as_read = before = row_checks.written_rows(current) if intended.key else row_instances.recorded_rows(current)

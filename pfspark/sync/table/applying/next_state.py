@@ -8,8 +8,8 @@ from pfspark.rules import row_decisions, row_totals
 from pfspark.rules.change_sets import START
 from pfspark.rules.row_decisions import Allowed, Wait
 from pfspark.storage.delta import local_files
+from pfspark.sync.table.applying import removed_edits
 from pfspark.sync.table.applying.sending import has_change_set
-from pfspark.sync.table.change_sets.generations import store_of
 from pfspark.sync.table.comparing.decisions import Decisions
 from pfspark.sync.table.comparing.deletion_limit import Held
 from pfspark.sync.table.life.observation import Observation, Rebuild
@@ -48,6 +48,7 @@ def next_state(plan: Plan, decisions: Decisions, held: Held, notices: Sequence[N
         writer=plan.writer.label,
         incarnation=observed.incarnation,
         cursors=(cursors := _cursors(plan, has_change_set(plan, decisions, held))),
+        tokens=_tokens(plan, cursors),
         superseding=_superseding(plan, cursors),
         generation=observed.listing.generation,
         folder=observed.listing.folder.id,
@@ -59,6 +60,7 @@ def next_state(plan: Plan, decisions: Decisions, held: Held, notices: Sequence[N
         searched_sets=observed.listing.digest if totals.unavailable else "",
         held=[*held.by_direction],
         rows_before_hold=_rows_before_hold(plan, held, tally),
+        removed_edits=removed_edits.after_pass(plan, decisions),
         has_lost_rows=held.has_lost_rows and tally.waiting[Wait.SEND] > 0,
         unsent_rebuild=_unsent_rebuild(observed.rebuild, held, tally),
         sends_deletions=sends_deletions or any(each.sends_deletions for each in earlier),
@@ -135,12 +137,17 @@ def _superseding(plan: Plan, cursors: Mapping[str, int]) -> dict[str, int]:
     last, listing = plan.observed.state, plan.observed.listing
     numbers = [*(last.superseding.items() if last else ())]
     numbers += (item for each in plan.incoming for item in (each.superseded_by or {}).items())
-    if (generation := listing.generation) and generation.full_copy is not None:
-        # An inherited change set can name earlier writers that were not inherited. Their change sets never arrive.
-        listed, founder = {each.manifest.writer for each in listing.sets}, store_of(generation.founder)
-        earlier = {writer for writer, _ in numbers if writer in generation.seen or store_of(writer) == founder} - listed
-        numbers = [each for each in numbers if each[0] not in earlier]
-    return {writer: number for writer, number in sorted(numbers) if cursors.get(writer, START) < number}
+    return {writer: cn for writer, cn in listing.still_arriving(numbers).items() if cursors.get(writer, START) < cn}
+
+
+def _tokens(plan: Plan, cursors: Mapping[str, int]) -> dict[str, str]:
+    """Return the token of the pass at each of the new `cursors`, as far as it is known."""
+    observed, writer = plan.observed, plan.writer
+    earlier = observed.state.tokens if observed.state else {}
+    known = {(each, observed.cursors.get(each)): token for each, token in earlier.items()}
+    known |= {(each.writer, each.number): each.token for each in plan.incoming}
+    known[writer.label, writer.number] = writer.chain[-1].token if writer.chain else ""
+    return {each: token for each, number in cursors.items() if (token := known.get((each, number)))}
 
 
 def _tally(decisions: Decisions, conflicts: int, checksum: Checksum) -> Tally:

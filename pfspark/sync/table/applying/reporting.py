@@ -16,6 +16,7 @@ from pfspark.storage.delta.quoting import table_properties
 from pfspark.sync.control.holds import DELETION_EFFECTS
 from pfspark.sync.store import Store
 from pfspark.sync.table.applying.advice import advise_omission
+from pfspark.sync.table.applying.withdrawal import describe_fork
 from pfspark.sync.table.change_sets import generations
 from pfspark.sync.table.comparing.decisions import Decisions
 from pfspark.sync.table.comparing.deletion_limit import Held
@@ -51,7 +52,7 @@ _LEFT_OUT = {
     ),
     RowAction.ALTERED: (
         "stored with other values than were replicated, although no user's statement has changed them",
-        "These values are not sent. Correct the rows here, or change them at another site, and then {repeat}",
+        "These values are not sent. {repair}",
     ),
 }
 """The cause and the remedy for the rows with each action. `Totals` has their number under the same name."""
@@ -95,6 +96,7 @@ def _folder_notices(plan: Plan) -> Iterator[Notice]:
     request = plan.observed.request
     if not request.options.receives:
         return
+    yield from (describe_fork(each, request.commands) for each in plan.observed.listing.forks)
     if prerequisites := plan.columns.prerequisites:
         causes = " and ".join(each.cause for each in prerequisites)
         statements = run_sql(*(statement for each in prerequisites for statement in each.statements))
@@ -106,7 +108,7 @@ def _folder_notices(plan: Plan) -> Iterator[Notice]:
             command = run("syncs", "held", "--lake", _lake_of(request.store, store))
             yield Notice(cause, f"To decide, go to that site and {command}", held.count)
     by_store = Counter[str]()
-    for each in plan.arrivals.waiting:
+    for each in (each for each in plan.arrivals.waiting if not plan.observed.listing.is_forked(each)):
         by_store[each.store] += max(1, each.versions)
     for store, versions in sorted(by_store.items()):
         cause = "some of them or earlier changes have not arrived. The table is as it was before them"
@@ -132,6 +134,10 @@ def row_notices(decisions: Decisions, held: Held, request: Request) -> Iterator[
         "repeat": commands.repeat(),
         "refill": commands.repeat("--refill"),
         "both": commands.with_direction("both").repeat(),
+        # Without a key, a corrected row would be a new one, which the other sites get beside the original.
+        "repair": f"Correct the rows here, or change them at another site, and then {commands.repeat()}"
+        if decisions.subject.key
+        else f"To discard them, and take the replicated rows, {commands.repeat('--refill')}",
         "allow_changes": run_sql(f"ALTER TABLE {request.name.sql} SET {table_properties({APPEND_ONLY: 'false'})}"),
     }
     if rows := totals.invalid_rows:

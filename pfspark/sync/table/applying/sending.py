@@ -20,6 +20,7 @@ from pfspark.sync.table.delta.undo import restore_statements
 from pfspark.sync.table.life.observation import Observation
 from pfspark.sync.table.planning.plan import Plan
 from pfspark.sync.table.rows.sizing import is_bulk
+from pfspark.sync.table.state.pass_state import State
 
 logger = logging.getLogger(__name__)
 
@@ -36,11 +37,11 @@ def has_change_set(plan: Plan, decisions: Decisions, held: Held) -> bool:
     return plan.observed.table is not None and bool(has_news or plan.new_layout)
 
 
-def send(plan: Plan, decisions: Decisions, held: Held, reports: Reports) -> bool:
+def send(plan: Plan, decisions: Decisions, held: Held, state: State, reports: Reports) -> bool:
     """Submit the table's changed rows and their manifest to the folder, from which they replicate to the other sites.
 
-    Return False if there is nothing to send. After deletions, this also logs how to undo them. Raise OversizedRowError if a row
-    is too large.
+    Return False if there is nothing to send. `state` is the one that the pass is going to store. After deletions, this also logs
+    how to undo them. Raise OversizedRowError if a row is too large.
     """
     if not has_change_set(plan, decisions, held):
         return False
@@ -76,6 +77,8 @@ def send(plan: Plan, decisions: Decisions, held: Held, reports: Reports) -> bool
         removed=None if removed is None or (removed and not has_bounds) else (*removed,),
         is_keyless=observed.request.is_keyless and not plan.columns.key,
         has_updates=None if plan.columns.key else has_updates,
+        has_all_edits=state.has_sent_all_edits,
+        chain=writer.chain,
     )
     # A hint for the submission: few versions are sent, and their rows are either already read or come from a small table.
     is_few = manifest.versions <= FEW_ROWS and (decisions.inputs.packed is not None or not is_bulk(table.estimated_rows))

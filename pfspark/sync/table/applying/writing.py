@@ -30,6 +30,7 @@ from pfspark.sync.table.rows import columns
 from pfspark.sync.table.rows.checksums import Checksum
 from pfspark.sync.table.rows.key_filter import ALL_KEYS, KeyFilter
 from pfspark.sync.table.rows.packed_rows import PackedRows
+from pfspark.sync.table.state.commit_notes import CommitNote
 from pfspark.sync.table.state.pass_state import Intention, State
 from pfspark.sync.table.state.records import Records
 
@@ -106,9 +107,8 @@ def write(
     intended = state.intending(intention, marker)
     _append_records(observed.records, decisions, intended, batches)
     reports.progress(0, amount)
-    writes = Writes(
-        rows_to_write(decisions, composed), amount, plan.columns.schema, plan.columns.key, marker, decisions.inputs.keys
-    )
+    tag = CommitNote.after(state, observed.written_table.commit.version if observed.written_table else -1).following(marker)
+    writes = Writes(rows_to_write(decisions, composed), amount, plan.columns.schema, plan.columns.key, tag, decisions.inputs.keys)
     if table and replacement:
         _replace_rows(table, writes, replacement)
     else:

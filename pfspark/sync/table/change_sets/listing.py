@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import re
 from collections import defaultdict
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import timedelta
 from functools import reduce
@@ -38,6 +38,7 @@ from pfspark.spark.graph.dag import rule
 from pfspark.spark.graph.pushdown import any_of
 from pfspark.sync.records import digest
 from pfspark.sync.table.change_sets import generations
+from pfspark.sync.table.change_sets.forks import Fork, find_forks
 from pfspark.sync.table.change_sets.generations import Generation
 from pfspark.sync.table.change_sets.manifests import HeldDeletions, Manifest, describe_key
 from pfspark.sync.table.delta.layouts import Layout
@@ -56,7 +57,8 @@ class ChangeSet(NamedTuple):
     """A change set of which the store has at least one batch.
 
     It `is_complete` if the store has all its batches. It `is_linked` if complete change sets also lead to it from the writer's
-    first, and it `is_ready` if they do from the number up to which the table has applied that writer's versions.
+    first, and it `is_ready` if they do from the number up to which the table has applied that writer's versions. One
+    beyond a fork is neither.
     """
 
     manifest: Manifest
@@ -111,6 +113,7 @@ class Listing:
         all_sets: Their change sets, oldest first. Compaction keeps them few.
         generation: The generation that counts, or None before the first reseed.
         settled: The changes that a later listing need not read, and `summaries` the batches.
+        all_forks: The forks among the change sets of any generation.
     """
 
     lookup: Lookup
@@ -120,6 +123,7 @@ class Listing:
     generation: Generation | None
     settled: Settled
     summaries: Summaries
+    all_forks: Sequence[Fork]
 
     @property
     def folder(self) -> Folder:
@@ -130,6 +134,20 @@ class Listing:
     def sets(self) -> list[ChangeSet]:
         """The change sets of the `generation`, oldest first."""
         return [each for each in self.all_sets if self.includes(each.manifest)]
+
+    @property
+    def forks(self) -> list[Fork]:
+        """The forks among the change sets of the `generation`."""
+        return [each for each in self.all_forks if self.includes(each.sets[0])]
+
+    def is_forked(self, manifest: Manifest) -> bool:
+        """Return whether a change set goes beyond a fork, so that it may be neither applied nor rewritten."""
+        return any(manifest in each.sets for each in self.all_forks)
+
+    def withdrawn_from(self, cursors: Mapping[str, int]) -> dict[str, int]:
+        """Return the writers whose withdrawn versions a table with these cursors may have, each with its last sound number."""
+        linked = (each.manifest for each in self.sets if each.is_linked)
+        return dict(sorted(((each.writer, above) for each in linked for above in _withdrawn_above(each, cursors)), reverse=True))
 
     def includes(self, manifest: Manifest) -> bool:
         """Return whether a change set belongs to the `generation`, or to an earlier writer whose change sets that has kept."""
@@ -163,6 +181,22 @@ class Listing:
         """Return whether the store has the versions of some writers without a gap, from their first up to these numbers."""
         linked = [each.manifest for each in self.sets if each.is_linked]
         return all(any(each.writer == writer and each.number >= cn for each in linked) for writer, cn in numbers.items())
+
+    def has_all_applied(self, cursors: Mapping[str, int]) -> bool:
+        """Return whether the store has exactly the versions that a table with these cursors has applied, or their successors."""
+        return self.has_all_versions(cursors) and not self.withdrawn_from(cursors)
+
+    def still_arriving(self, numbers: Iterable[tuple[str, int]]) -> dict[str, int]:
+        """Return the highest of some `Manifest.superseded_by` numbers for each writer whose change sets can arrive at all.
+
+        An inherited change set can name earlier writers that were not inherited.
+        """
+        highest = dict(sorted(numbers))
+        if not ((generation := self.generation) and generation.full_copy is not None):
+            return highest
+        listed, founder = {each.manifest.writer for each in self.sets}, generations.store_of(generation.founder)
+        earlier = {each for each in highest if each in generation.seen or generations.store_of(each) == founder} - listed
+        return {writer: number for writer, number in highest.items() if writer not in earlier}
 
     @property
     def held_deletions(self) -> dict[str, tuple[str, HeldDeletions]]:
@@ -239,6 +273,24 @@ class Listing:
         state = lookup.state.restricted(Relation.of([replica], "org string, folder string"))
         gaps = lookup.where(lookup.evaluator.run(store_state.gaps(state)), **replica)
         return lookup.values(lookup.evaluator.run(change_sets.stores_with_lost_changes(gaps.node)), "store")
+
+
+def _withdrawn_above(manifest: Manifest, cursors: Mapping[str, int]) -> list[int]:
+    """Return the start of each range that a change set withdraws, and in which its writer's cursor lies."""
+    return [above for above, end in manifest.withdrawn if above < cursors.get(manifest.writer, START) < end]
+
+
+def _without_branches(sets: Sequence[ChangeSet], forks: Sequence[Fork], cursors: Mapping[str, int]) -> Iterator[ChangeSet]:
+    """Yield the change sets, of which those beyond a fork are neither linked nor ready.
+
+    A cursor on a withdrawn branch says nothing about the other one, so no change set is ready until all of that has arrived.
+    """
+    doubted = {each.manifest.writer for each in sets if not each.is_linked and _withdrawn_above(each.manifest, cursors)}
+    for each in sets:
+        if any(each.manifest in fork.sets for fork in forks):
+            yield each._replace(is_linked=False, is_ready=False)
+        else:
+            yield each._replace(is_ready=False) if each.manifest.writer in doubted else each
 
 
 def latest_announcement(manifests: Iterable[Manifest]) -> Manifest | None:
@@ -326,9 +378,15 @@ class Contents:
             if summary := tuple(row["summary"].values()) if row["summary"] else position.summaries.get(manifest.id):
                 summaries[manifest.id] = summary
         sets.sort(key=lambda each: (each.manifest.commit.micros, each.manifest.number, each.manifest.id))
+        forks = find_forks(manifests)
+        sets = [*_without_branches(sets, forks, position.cursors)]
+        # If a restored site has withdrawn some changes, their numbers stand for others now, which the shortcuts may hide.
+        is_waiting = any(each.is_complete and not each.is_ready and each.manifest.follows(position.cursors) for each in sets)
+        if is_waiting and (position.settled or position.summaries):
+            return list_change_sets(self.lookup, Position(folder, position.cursors))
         generation = generations.latest(each.manifest.generation for each in sets)
         batches = self.lookup.where(self.batches, folder=folder.id)
-        return Listing(self.lookup, position, batches, sets, generation, self.settled.get(folder.id, ()), summaries)
+        return Listing(self.lookup, position, batches, sets, generation, self.settled.get(folder.id, ()), summaries, forks)
 
 
 def read_contents(lookup: Lookup, positions: Sequence[Position]) -> Contents:

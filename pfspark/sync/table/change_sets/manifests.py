@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from functools import cached_property
-from typing import Any, Literal
+from typing import Any, Literal, NamedTuple
 
 from pydantic import BaseModel, field_validator
 from pyspark.sql import DataFrame
@@ -21,6 +21,13 @@ from pfspark.sync.table.delta.history import Commit
 from pfspark.sync.table.delta.layouts import Layout
 from pfspark.sync.table.rows import columns
 from pfspark.sync.table.rows.bounds import Bounds
+
+
+class Link(NamedTuple):
+    """The `number` of one pass's change set, and a random `token` that a restored writer cannot use again. It may be unknown."""
+
+    number: int
+    token: str
 
 
 class HeldDeletions(BaseModel, frozen=True):
@@ -91,10 +98,14 @@ class Manifest(BaseModel, frozen=True):
         is_keyless: Whether a user has declared that the table has no key, as opposed to giving it none.
         has_updates: If the table has no key, whether some of its deletions and insertions may be updates. None means unknown.
         rewritten_by: The store that has posted it in place of other change sets, unless an earlier release has.
+        has_all_edits: Whether the table had no unsent edit left at its `commit`. Earlier releases do not say so.
+        chain: The `Link` of the change set that it follows, and those of the passes that it covers. See `forks`.
+        withdrawn: The ranges of numbers, each without its ends, that its writer has used twice.
+        altered_parts: The `Layout.digests` that some of the layouts which it replaces had, but not all.
         superseded_by: If versions were left out of it, the number up to which each writer's versions supersede these.
     """
 
-    format: Literal[1, 2, 3] = 1
+    format: Literal[1, 2, 3, 4] = 1
     id: str
     writer: str
     previous: int
@@ -117,6 +128,10 @@ class Manifest(BaseModel, frozen=True):
     is_keyless: bool = False
     has_updates: bool | None = None
     rewritten_by: str | None = None
+    has_all_edits: bool = False
+    chain: tuple[Link, ...] = ()
+    withdrawn: tuple[tuple[int, int], ...] = ()
+    altered_parts: tuple[tuple[str, str], ...] = ()
     superseded_by: dict[str, int] | None = None
 
     @field_validator("columns")
@@ -146,6 +161,11 @@ class Manifest(BaseModel, frozen=True):
         """Whether it `has_updates` or, if that is unknown, has had enough versions for one."""
         return self.versions > 1 or self.superseded_by is not None if self.has_updates is None else self.has_updates
 
+    @property
+    def token(self) -> str:
+        """The token of the pass with which it ends, or nothing if it has no chain."""
+        return self.chain[-1].token if self.chain else ""
+
     @cached_property
     def table_schema(self) -> StructType:
         """The parsed `columns`."""
@@ -160,7 +180,8 @@ def format_for(key: Sequence[str], generation: Generation | None, overwrite: Ove
     """Return the lowest manifest format that can express a change set, so that older releases refuse only what they must.
 
     Format 2 adds generations and tables without a key. Format 3 adds generations that build on an earlier one or follow
-    a drop of the table (`last_drop`), and the overwrites of tables without a key.
+    a drop of the table (`last_drop`), and the overwrites of tables without a key. Only a change set with `withdrawn` ranges needs
+    format 4.
     """
     if (generation and (generation.full_copy is not None or generation.last_drop)) or (overwrite and not key):
         return 3

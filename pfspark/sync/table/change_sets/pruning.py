@@ -80,7 +80,7 @@ class Survey:
 def survey(listing: Listing, manifests: Sequence[Manifest]) -> Survey:
     """Find the versions of some complete change sets that others of them dominate. This decodes only their keys."""
     listing, by_set = listing.with_all_batches(), defaultdict[str, dict[str, int]](dict)
-    evaluator = listing.lookup.evaluator
+    evaluator, manifests = listing.lookup.evaluator, [each for each in manifests if not listing.is_forked(each)]
     for row in listed(evaluator, listing.batches_of(manifests).select(struct("id string, hash string, versions bigint")), "hash"):
         if row["versions"]:
             by_set[row["id"]][row["hash"]] = row["versions"]

@@ -16,11 +16,20 @@ from pyspark.sql import functions as F
 
 from pfspark.model.constants import Action
 from pfspark.sync.store import Store
+from pfspark.sync.table.change_sets import forks
 from pfspark.sync.table.change_sets.listing import Listing
 from pfspark.sync.table.change_sets.manifests import Manifest
 
 MAX_APPROVALS = 100
 """The number of approvals that a rewritten change set keeps. A site that is further behind may hold earlier deletions again."""
+MAX_ALTERED_PARTS = 500
+"""A copy without records takes any further former part of a layout for one that its own users have set."""
+
+
+def altered_parts(manifests: Sequence[Manifest]) -> set[tuple[str, str]]:
+    """Return the `Layout.digests` that some of the layouts which these change sets have announced had, but not all."""
+    announced = [{*each.layout.digests().items()} for each in manifests if each.layout] or [set()]
+    return (set.union(*announced) - set.intersection(*announced)).union(*(each.altered_parts for each in manifests))
 
 
 def rewritten_manifest(
@@ -41,6 +50,9 @@ def rewritten_manifest(
         "versions": versions,
         "columns": schema.jsonValue(),
         "approved": sorted({numbers for each in manifests for numbers in each.approved})[-MAX_APPROVALS:],
+        "withdrawn": sorted({numbers for each in manifests for numbers in each.withdrawn}),
+        "chain": forks.joined_chain(manifests),
+        "altered_parts": sorted(altered_parts(manifests))[:MAX_ALTERED_PARTS],
         "layout": next((each.layout for each in reversed(manifests) if each.layout), None),
         "former_layout": next((each.former_layout for each in manifests if each.former_layout is not None), None),
         "format": max(each.format for each in manifests),

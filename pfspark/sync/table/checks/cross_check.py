@@ -1,7 +1,7 @@
 """Compare the checksum of a table with those that the other sites have recorded after applying the same changes.
 
 This reads their lakes, but no table. It finds that two tables have parted whatever the cause, as long as their passes have seen
-the rows. A difference stays on record until a comparison finds none, or until one of the tables is repaired.
+the rows. A difference stays on record until a comparison finds none, or until a table is repaired or verified.
 """
 
 from __future__ import annotations
@@ -13,18 +13,19 @@ from datetime import UTC, datetime
 from functools import partial
 from threading import Lock
 
-from pfspark.model.units import counted
+from pfspark.model.constants import MIN_TIME
 from pfspark.query.syncs import sync_health
 from pfspark.query.syncs.sync_health import Difference, Health, TableFacts, TableSum
-from pfspark.replication.hosts.access import PeerError, read_peer
+from pfspark.replication.hosts.access import PeerError, PostponedError, read_peer
+from pfspark.replication.hosts.peers import Peer
 from pfspark.sync.store import AnyStore
 from pfspark.sync.table.change_sets.listing import Folder
 from pfspark.sync.table.remedies import Commands
 
 logger = logging.getLogger(__name__)
 
-Sums = Mapping[str, list[TableSum]]
-"""The sums of one store's tables, by each of the `Health.folder_names`."""
+Tables = Mapping[str, list[Health]]
+"""One store's tables that have a checksum, by each of their `Health.folder_names`."""
 
 
 class OtherSites:
@@ -33,64 +34,87 @@ class OtherSites:
     def __init__(self, store: AnyStore, *, is_watching: bool) -> None:
         """A sync that `is_watching` waits only briefly for a silent peer."""
         self._store, self._is_watching, self._lock = store, is_watching, Lock()
-        self._sums: dict[str, Sums | None] | None = None
+        self._by_store: dict[str, Tables | None] | None = None
 
-    def check(self, facts: TableFacts, folder: Folder, commands: Commands) -> TableFacts:
-        """Return the facts of a table with its present `differences`."""
+    def check(self, health: Health, facts: TableFacts, folder: Folder, commands: Commands) -> TableFacts:
+        """Return the new `facts` of a table with its present `differences`."""
         if facts.sum is None or facts.is_dropped or not (others := folder.replicas - {folder.store}):
             return facts.model_copy(update={"differences": {}})
         with self._lock:
-            self._sums = dict(self._read()) if self._sums is None else self._sums
-        differences = {}
-        for store in sorted(others & self._sums.keys()):
-            sums, earlier = self._sums[store], facts.differences.get(store)
-            theirs = None if sums is None else [*sums.get(folder.id, ()), *sums.get(folder.path.lower(), ())]
-            if difference := _difference(facts.sum, theirs, earlier, store, commands):
-                differences[store] = difference
+            self._by_store = dict(self._read()) if self._by_store is None else self._by_store
+        differences: dict[str, Difference] = {}
+        for store in sorted(others & self._by_store.keys()):
+            tables, earlier = self._by_store[store], facts.differences.get(store)
+            found = () if tables is None else (*tables.get(folder.id, ()), *tables.get(folder.path.lower(), ()))
+            other = max(found, key=lambda each: each.row_at or MIN_TIME, default=None)
+            theirs = other.table.sum if other and other.table else None
+            if theirs and facts.sum.is_comparable(theirs):
+                difference = _difference(facts.sum, theirs, earlier, store, commands) if facts.sum.contradicts(theirs) else None
+            else:
+                difference = earlier if tables is None else other and _standing(facts.sum, earlier, other, folder.store, commands)
+                if difference and (difference.writers[0] != facts.sum.writer or self._is_verified(health, difference)):
+                    difference = None
+            differences |= {store: difference} if difference else {}
         return facts.model_copy(update={"differences": differences})
 
-    def _read(self) -> Iterator[tuple[str, Sums | None]]:
-        """Yield each store in service with the sums of its tables, or with None if its lake cannot be read."""
+    def _is_verified(self, health: Health, difference: Difference) -> bool:
+        """Return whether a verification has found this table sound since a difference began."""
+        verified = sync_health.read_verifications(self._store.tables.recent_snapshot(), [health]).get(health.id)
+        return verified is not None and verified.problem is None and verified.at > difference.since
+
+    def _read(self) -> Iterator[tuple[str, Tables | None]]:
+        """Yield each store in service with its tables, or with None if its lake cannot be read."""
         runner, org = self._store.runner, self._store.org
         hosts = runner.last_head().hosts.get(org)
         if hosts is None or len(hosts.stores_of(hosts.local)) > 1:
             syncs = sync_health.read(self._store.tables.recent_snapshot(), org=org)
-            yield from ((store, _sums(syncs, store)) for store in {each.store for each in syncs})
-        for peer in (each for each in runner.peers(org) if not each.is_retired) if hosts else ():
-            assert hosts is not None
-            found = None
-            try:
-                if peer.snapshot and peer.has_copies:
-                    read = partial(sync_health.read, peer.snapshot, org=org)
-                    found = read_peer(self._store.tables, peer, read, may_postpone=self._is_watching)
-            except PeerError as error:
-                logger.info("Cannot compare the tables with those of host %s: %s", peer.host, error)
-            yield from ((store, None if found is None else _sums(found, store)) for store in hosts.stores_of(peer.host))
+            yield from ((store, _tables_of(store, syncs)) for store in {each.store for each in syncs})
+        if hosts is None:
+            return
+        for peer in (each for each in runner.peers(org) if not each.is_retired):
+            found = self._read_peer(peer)
+            yield from ((store, None if found is None else _tables_of(store, found)) for store in hosts.stores_of(peer.host))
+
+    def _read_peer(self, peer: Peer) -> list[Health] | None:
+        if not (peer.snapshot and peer.has_copies):
+            return None
+        read = partial(sync_health.read, peer.snapshot, org=peer.org)
+        try:
+            return read_peer(self._store.tables, peer, read, may_postpone=self._is_watching)
+        except PostponedError:
+            return None
+        except PeerError as error:
+            logger.warning("The tables cannot be compared with those of host %s: %s.", peer.host, error)
+            return None
 
 
-def _sums(syncs: list[Health], store: str) -> Sums:
-    sums = defaultdict[str, list[TableSum]](list)
-    for each in syncs:
-        if each.store == store and each.table and each.table.sum and not each.table.is_dropped:
-            for name in each.folder_names:
-                sums[name].append(each.table.sum)
-    return sums
+def _tables_of(store: str, syncs: list[Health]) -> Tables:
+    tables = defaultdict[str, list[Health]](list)
+    for each in (each for each in syncs if each.store == store and each.table and each.table.sum and not each.table.is_dropped):
+        for name in each.folder_names:
+            tables[name].append(each)
+    return tables
 
 
-def _difference(
-    ours: TableSum, theirs: list[TableSum] | None, earlier: Difference | None, store: str, commands: Commands
-) -> Difference | None:
-    """Return how a table differs from those of another `store`, as far as is known. `theirs` is None if they cannot be read."""
-    comparable = [each for each in theirs or () if ours.is_comparable(each)]
-    if not comparable:
-        is_unrepaired = earlier and earlier.writers[0] == ours.writer
-        is_same = earlier and (theirs is None or any(each.writer == earlier.writers[1] for each in theirs))
-        return earlier if is_unrepaired and is_same else None
-    if (other := next((each for each in comparable if ours.contradicts(each)), None)) is None:
-        return None
-    sizes = f"It has {counted(ours.rows, 'row')} here, and {other.rows:,} there. " if ours.rows != other.rows else ""
+def _standing(ours: TableSum, earlier: Difference | None, other: Health, store: str, commands: Commands) -> Difference | None:
+    """Return the difference from an `other` table that has applied other changes than this one of `store`, if one is known.
+
+    A site whose users keep writing is always ahead of the others, so it relies on what these have found.
+    """
+    assert other.table is not None and other.table.sum is not None
+    theirs, reported = other.table.sum, other.table.differences.get(store)
+    if reported and reported.writers == (theirs.writer, ours.writer):
+        return earlier or _difference(ours, theirs, reported, other.store, commands)
+    has_looked_since = earlier and other.row_at and other.row_at > earlier.since
+    return earlier if earlier and earlier.writers[1] == theirs.writer and not has_looked_since else None
+
+
+def _difference(ours: TableSum, theirs: TableSum, earlier: Difference | None, store: str, commands: Commands) -> Difference:
+    """Describe that a table differs from that of another `store`. It has done so since any `earlier` finding."""
     problem = (
-        f"it differs from the table of site {store}, although both have applied the same changes. {sizes}To find the wrong rows "
-        f"and their repair, go to each site and {commands.repeat('--verify')}"
+        f"it differs from the table of site {store}, although both have applied the same changes. To find the wrong rows and "
+        f"their repair, go to each site and {commands.repeat('--verify')}"
     )
-    return Difference(since=earlier.since if earlier else datetime.now(UTC), problem=problem, writers=(ours.writer, other.writer))
+    return Difference(
+        since=earlier.since if earlier else datetime.now(UTC), problem=problem, writers=(ours.writer, theirs.writer)
+    )

@@ -47,6 +47,10 @@ def next_pass(observed: Observation) -> Plan:
     is_awaiting_batches = not listing.has_all_versions(state.cursors) and observed.lookup.exists("backfill_array", **folder)
     if is_awaiting_batches and not listing.stores_with_lost_changes():
         raise _not_verifiable(request, "some of the replicated rows are still on their way")
+    # A pruned change set lacks the rows that later ones have replaced or deleted, and the lake may not have heard of those.
+    successors = listing.still_arriving(item for each in listing.complete for item in (each.superseded_by or {}).items())
+    if listing.forks or not (listing.has_all_versions(successors) or listing.stores_with_lost_changes()):
+        raise _not_verifiable(request, "some of the replicated rows are still on their way")
     options = replace(request.options, direction="receive", delete=True)  # a pass that sends would first repeat any lost versions
     key = None if request.is_from_replicate else request.key
     receiving = with_state(

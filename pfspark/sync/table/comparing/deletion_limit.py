@@ -16,6 +16,7 @@ from pyspark.sql import functions as F
 from pfspark.errors import RefusedError
 from pfspark.model.units import counted
 from pfspark.query.syncs import sync_health
+from pfspark.rules import row_checks, row_recovery
 from pfspark.rules.row_decisions import Allowed, Wait
 from pfspark.rules.row_totals import CONDITIONS
 from pfspark.spark.data.conversion import struct
@@ -26,7 +27,7 @@ from pfspark.sync.control.requests import Command
 from pfspark.sync.table.change_sets.manifests import Manifest
 from pfspark.sync.table.comparing.decisions import Decisions, decide
 from pfspark.sync.table.comparing.lost_rows import NO_KEYS, Damage, deleted_since
-from pfspark.sync.table.comparing.overwritten_rows import warn_about_earlier_edits, written_by
+from pfspark.sync.table.comparing.overwritten_rows import written_by
 from pfspark.sync.table.life import Loss, verdicts
 from pfspark.sync.table.life.observation import Rebuild
 from pfspark.sync.table.request import Request
@@ -149,9 +150,15 @@ def _limit_direction(decisions: Decisions, limit: Limit, held: Held, direction: 
     decisions = decisions.materialized()
     # A rejection of the damage must not undo what users have deleted or updated since.
     damage = limit.damage if is_outgoing and not (overwrite or loss.exceeds(limit.rows)) else None
+    # Without a key, a row that the other site has brought back is a new one, which a rejection would add to the held one.
+    are_paired = not (is_outgoing or subject.key) and decisions.totals.written
+    paired = evaluator.run(row_checks.replaced_by_equal_rows(decisions.rows.node)) if are_paired else NO_KEYS
+    exempt = deleted_since(damage, decisions) if damage else paired
+    if is_outgoing and decisions.mode.situation.is_recovery:
+        exempt = exempt.union(evaluator.run(row_recovery.repeated_deletions(decisions.inputs.records.node)))
     deletions = _deletions(
         decisions.rows.node,
-        exempt=(deleted_since(damage, decisions) if damage else NO_KEYS).node,
+        exempt=exempt.node,
         approvals=_approvals(decisions.inputs.reader.listing.complete).node,
         direction=direction,
         statement=verdicts.overwrite_id(overwrite) if overwrite else None,
@@ -160,7 +167,8 @@ def _limit_direction(decisions: Decisions, limit: Limit, held: Held, direction: 
     )
     reviewed = evaluator.run(holds.review(deletions))
     [totals] = evaluator.collect(_totals(reviewed.node)).to_pylist()
-    loss = _loss(decisions, limit, direction, totals["limited"], earlier)
+    # The new rows make up for the `paired` deletions too.
+    loss = _loss(decisions, limit, direction, totals["limited"] + paired.estimated_rows, earlier)
     if not (cause := limit.cause(direction, totals["limited"], loss) or (STILL_HELD if totals["were_held"] else None)):
         return decisions, held
     if overwrite:
@@ -199,8 +207,6 @@ def _undo_overwrite(decisions: Decisions, overwrite: UnsentRebuild, deletions: R
     """
     if (discarded := written_by(overwrite, decisions)) is None:
         return None
-    assert decisions.subject.table is not None
-    warn_about_earlier_edits(overwrite, decisions.subject.table)
     undoing = replace(decisions, inputs=replace(decisions.inputs, discarded=discarded))
     return _decide_without_deletions(undoing, Wait.SEND, Relation.empty(deletions.columns), deletions)
 
@@ -274,7 +280,7 @@ def _deletions(
     covers = is_incoming & F.expr("winner.origin = writer and winner.cn > above and winner.cn <= last")
     is_deletion = CONDITIONS["received_deletions" if direction is Wait.WRITE else "deleted_rows"]
     rows = decisions.where(is_deletion).join(F.broadcast(approvals.distinct()), covers, "left")
-    rows = rows.join(exempt.withColumn("is_listed", F.lit(True)), "key", "left")
+    rows = rows.join(exempt.distinct().withColumn("is_listed", F.lit(True)), "key", "left")
     version = F.when(is_incoming, F.concat_ws(":", "winner.origin", "winner.cn"))
     return rows.select(
         "key", F.concat_ws(" ", F.lit(str(direction)), "key", version, F.lit(statement).cast("string")).alias("deletion"),

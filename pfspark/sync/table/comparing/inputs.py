@@ -13,17 +13,17 @@ from pyspark.sql import DataFrame
 
 from pfspark.rules import row_decisions, row_instances, row_versions
 from pfspark.rules.row_decisions import CHANGED, REFUSED, ROWS, SETTINGS, TARGETS, Situation, Wait
+from pfspark.rules.row_instances import Candidates
 from pfspark.spark.data.conversion import struct
 from pfspark.spark.data.relation import Relation
 from pfspark.spark.graph.dag import rule
 from pfspark.sync.table.change_sets.batches import BatchReader, open_batches
+from pfspark.sync.table.comparing import recovery
 from pfspark.sync.table.comparing.recount import recount
 from pfspark.sync.table.comparing.scope import ALL_ROWS, Scope, unless_unreadable
-from pfspark.sync.table.delta.fallbacks import try_read
 from pfspark.sync.table.delta.keyless import Multiset, pack_appended, read_multiset
 from pfspark.sync.table.delta.row_lookup import look_up_rows
 from pfspark.sync.table.planning.plan import Plan
-from pfspark.sync.table.planning.situation import NUMBERS_PER_COMMIT
 from pfspark.sync.table.rows.bounds import Bounds
 from pfspark.sync.table.rows.key_filter import ALL_KEYS, KeyFilter, key_filter
 from pfspark.sync.table.rows.packed_rows import PackedRows
@@ -96,10 +96,10 @@ def read_inputs(plan: Plan, scope: Scope) -> Inputs:
     else:
         known, state = observed.records.look_up(observed.state, keys, observed.tally.keys, observed.listing.complete)
         records = evaluator.run_or_plan(row_decisions.current_records(known.node))
-    synchronized = _rows_after_unrecorded_pass(plan, versions, records)
+    records = recovery.without_withdrawn(plan, records, versions)
+    synchronized = recovery.rows_after_unrecorded_pass(plan, versions, records)
     if has_proof:
-        proven = _proven_versions(plan, versions, synchronized, settings)
-        records = evaluator.run(row_decisions.with_proven(records.node, proven=proven))
+        records = recovery.with_proven_versions(plan, records, versions, synchronized, settings)
     if table and plan.columns.key and not (scope.is_full or scope.changed.is_empty):
         packed = look_up_rows(evaluator, table, plan.columns.key, scope.changed, keys)
     incoming = evaluator.run_or_plan(row_versions.by_key(versions.node, are_keys_unique=reader.are_keys_unique))
@@ -114,10 +114,11 @@ def read_inputs(plan: Plan, scope: Scope) -> Inputs:
         rows = Relation.empty(struct(ROWS))
     elif plan.columns.key:
         rows = reusable(evaluator, lazy(table.hashed_rows(plan.columns.key), ROWS, table.estimated_rows))
+        records = recovery.with_unedited_rows(plan, records, versions, rows)
     else:
         multiset = read_multiset(evaluator, table, plan.new_keys)
         instances = row_instances.without_unsent_deletions(records.node) if _takes_equal_rows_for_new(plan) else records.node
-        keyed = multiset.keyed_hashes(instances, versions.node, pairs=_may_have_unrecorded_rows(plan, synchronized))
+        keyed = multiset.keyed_hashes(instances, versions.node, among=_candidates(plan, synchronized))
         rows = reusable(evaluator, planned(evaluator, keyed, max(table.estimated_rows, observed.tally.keys)))
     return Inputs(
         scope, reader, keys, packed, multiset, settings, rows, incoming, records, synchronized is not None, state, removed
@@ -186,11 +187,12 @@ def _settings(plan: Plan) -> Relation:
     """
     observed, writer = plan.observed, plan.writer
     latest = observed.user_commits[0].commit if observed.user_commits else observed.table and observed.table.commit
+    micros = observed.time_of(latest.version) if latest else None
     settings = {
         "writer": writer.label,
         "floor": writer.floor,
         "number": writer.number,
-        "latest_at": latest and _EPOCH + timedelta(microseconds=latest.micros),
+        "latest_at": None if micros is None else _EPOCH + timedelta(microseconds=micros),
         "resend_above": writer.previous if plan.situation is Situation.RESEND else None,
     }
     return Relation.of([settings], SETTINGS)
@@ -210,6 +212,16 @@ def _takes_equal_rows_for_new(plan: Plan) -> bool:
     return not (state.unsent_rebuild or any(map(table.is_overwritten_by, observed.user_commits)))
 
 
+def _candidates(plan: Plan, synchronized: Relation | None) -> Candidates:
+    """Return the instances for which the rows of a table without a key are taken.
+
+    A row that a RESTORE brings back gets its former key. It then equals that of a site which has rejected its deletion.
+    """
+    if _may_have_unrecorded_rows(plan, synchronized):
+        return Candidates.ALL
+    return Candidates.FORMER if any(each.operation == "RESTORE" for each in plan.observed.user_commits) else Candidates.PRESENT
+
+
 def _may_have_unrecorded_rows(plan: Plan, synchronized: Relation | None) -> bool:
     """Return whether a row without a record may have come from another site, in a table without a key.
 
@@ -223,57 +235,6 @@ def _may_have_unrecorded_rows(plan: Plan, synchronized: Relation | None) -> bool
     # The log reaches back to the last pass, and nothing suggests that the sync has written the table since then.
     has_all_writes = state and plan.observed.has_all_commits and not (state.is_in_doubt or plan.unrecorded_write)
     return synchronized is None and not has_all_writes
-
-
-def _version_after_unrecorded_pass(plan: Plan) -> int | None:
-    """Return the table's version after the last pass that is missing from the records, or None if no such version is known.
-
-    Records can lack a pass after a restore of the lake, for example, but the table's history still shows its write. In a table
-    without a key, a later change set also counts: equal rows are told apart only by how many there are, so they must be counted
-    at a version that has all the rows which the table has sent.
-    """
-    table, written = plan.observed.table, plan.unrecorded_write.commit.version if plan.unrecorded_write else None
-    if table is None or plan.columns.key or (plan.observed.state and written is None):
-        return written
-    versions = [each.commit.version for each in plan.writer.change_sets] + ([] if written is None else [written])
-    return max(versions) if versions and table.history.at(max(versions)) else None  # a shorter history could hide a later write
-
-
-def _rows_after_unrecorded_pass(plan: Plan, versions: Relation, records: Relation) -> Relation | None:
-    """Return the key and the hash of each row that the table had after the last pass that is missing from the records.
-
-    These rows show which replicated versions the table has already had. Return None if there is no such pass, or if that version
-    of the table can no longer be read.
-    """
-    table, evaluator, version = plan.observed.table, plan.observed.lookup.evaluator, _version_after_unrecorded_pass(plan)
-    if table is None or version is None:
-        return None
-
-    def read() -> Relation:
-        if plan.columns.key:
-            return evaluator.run(lazy(table.hashed_rows(plan.columns.key, version), ROWS, table.estimated_rows).node)
-        multiset = read_multiset(evaluator, table, plan.new_keys, version)
-        return evaluator.run(multiset.keyed_hashes(records.node, versions.node, pairs=True))
-
-    return try_read(read, f"Pairing the rows of {table.name.shown} by content, because version {version} cannot be read")
-
-
-def _proven_versions(plan: Plan, versions: Relation, synchronized: Relation | None, settings: Relation) -> DataFrame:
-    """Return those of the incoming `versions` that the table has had, although the records do not show it.
-
-    These are the ones that it has sent itself, and those that equal the `synchronized` rows, which it had just after the missing
-    pass. Adding them to the records keeps them from being treated as new.
-    """
-    version = None if synchronized is None else _version_after_unrecorded_pass(plan)
-    # Convert the Delta version of the `synchronized` rows to the scale on which this table numbers its row versions.
-    numbers = [] if version is None else [{"written_cn": version * NUMBERS_PER_COMMIT}]
-    lacks_insertions = not plan.columns.key and any(each.superseded_by is not None for each in plan.incoming)
-    return row_decisions.proven_versions(
-        row_instances.with_implied_insertions(versions.node) if lacks_insertions else versions.node,
-        written=(Relation.empty(struct(ROWS)) if synchronized is None else synchronized).node,
-        settings=settings.node,
-        written_cn=Relation.of(numbers, "written_cn bigint").node,
-    )
 
 
 @rule(CHANGED, drives=("changed", "records"))

@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-import logging
 from itertools import groupby
 
 from pyspark.sql import DataFrame
 
-from pfspark.model.command_lines import run_sql
 from pfspark.rules import row_checks, row_instances
 from pfspark.rules.row_instances import HASHES
 from pfspark.spark.data.conversion import struct
@@ -17,8 +15,6 @@ from pfspark.sync.table.delta.fallbacks import try_read
 from pfspark.sync.table.delta.user_table import UserTable
 from pfspark.sync.table.rows.sizing import lazy
 from pfspark.sync.table.state.pass_state import UnsentRebuild
-
-logger = logging.getLogger(__name__)
 
 
 def written_by(overwrite: UnsentRebuild, decisions: Decisions) -> Relation | None:
@@ -67,13 +63,3 @@ def _spans_of_edits(overwrite: UnsentRebuild, table: UserTable) -> list[tuple[in
         (start - 1, end) for (is_overwrite, _), start, end in zip(series, starts, ends, strict=True) if not is_overwrite
     ]
     return [(None, first - 1), *later] if overwrite.follows_edits else later
-
-
-def warn_about_earlier_edits(overwrite: UnsentRebuild, table: UserTable) -> None:
-    """Name the version that has the unsent edits which a rejected overwrite may have removed. The lake never had them."""
-    if overwrite.follows_edits and overwrite.first_version:
-        logger.warning(
-            "Table %s may have had unsent edits before its overwrite, and the rejection does not bring back those that this has "
-            "removed. To see them, %s.",
-            table.name.shown, run_sql(f"SELECT * FROM {table.name.sql} VERSION AS OF {overwrite.first_version - 1}"),
-        )  # fmt: skip

@@ -15,6 +15,7 @@ from pfspark.errors import RefusedError
 from pfspark.model.units import counted
 from pfspark.rules import row_checks, row_decisions
 from pfspark.rules.row_decisions import ROWS, Wait
+from pfspark.rules.row_instances import Candidates
 from pfspark.rules.row_versions import VERSIONS
 from pfspark.spark.data.conversion import struct
 from pfspark.spark.data.relation import Relation
@@ -204,7 +205,7 @@ def _lost_rows(observed: Observation, decisions: Decisions, table: UserTable, he
         rows = lazy(table.hashed_rows(key), ROWS, table.estimated_rows).node
     else:  # the keys must not change until the verdict is carried out
         multiset = read_multiset(evaluator, table, NewKeys(generation.founder if generation else "", 0))
-        rows = multiset.keyed_hashes(records, Relation.empty(struct(VERSIONS)).node, pairs=False)
+        rows = multiset.keyed_hashes(records, Relation.empty(struct(VERSIONS)).node, among=Candidates.PRESENT)
     numbers = _seen_by_source(state, generation, store.name)
     seen = Relation.of(({"origin": writer, "cn": number} for writer, number in numbers.items()), "origin string, cn bigint")
     lost = row_checks.lost_by_replacement(

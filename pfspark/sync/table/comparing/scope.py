@@ -112,7 +112,11 @@ def _changed_keys(plan: Plan) -> Relation | None:
         return None
     if not commits:
         return _NO_KEYS
-    return None if _is_feed_of_no_use(plan) else unless_unreadable(table, lambda: changed_keys(observed, table, plan.columns.key))
+    return (
+        None
+        if _is_feed_of_no_use(plan)
+        else unless_unreadable(table, lambda: changed_keys(observed, table, plan.columns.key, commits))
+    )
 
 
 def _is_feed_of_no_use(plan: Plan) -> bool:

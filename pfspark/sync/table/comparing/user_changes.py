@@ -6,6 +6,7 @@ None if there is no feed or if it is in doubt, and all rows must then be compare
 
 from __future__ import annotations
 
+import json
 import logging
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -20,6 +21,7 @@ from pfspark.sync.table.delta import data_files, equal_rows
 from pfspark.sync.table.delta.data_files import DataFile, FileChanges
 from pfspark.sync.table.delta.history import LoggedCommit
 from pfspark.sync.table.delta.user_table import UserTable
+from pfspark.sync.table.life.commit_times import true_times
 from pfspark.sync.table.life.observation import Observation
 from pfspark.sync.table.planning.situation import NUMBERS_PER_COMMIT
 from pfspark.sync.table.request import Request
@@ -47,7 +49,11 @@ class ChangedRows:
 
 def changed_rows(observed: Observation, table: UserTable) -> ChangedRows | None:
     """Return the rows that users have inserted into a table without a key, and those that they have removed."""
-    evaluator, commits, count = observed.lookup.evaluator, observed.user_commits, _changed_count(observed, table)
+    evaluator, commits, count = (
+        observed.lookup.evaluator,
+        observed.user_commits,
+        _changed_count(observed, table, observed.user_commits),
+    )
 
     def values_of(rows: DataFrame, estimated_rows: int) -> Relation:
         values = rows.select(*columns.value_names(table.schema))
@@ -63,7 +69,7 @@ def changed_rows(observed: Observation, table: UserTable) -> ChangedRows | None:
             return values_of(data_files.read_files(table, some, files.stored, locates=False), count) if some else None
 
         return ChangedRows(rows_in(files.added) or no_rows(), rows_in(files.removed))
-    if (feed := _feed(observed, table)) is None:
+    if (feed := _feed(table, commits)) is None:
         return None
     summary = summarize_feed(evaluator, table, feed, count)
     matches_files = summary.matches_files(evaluator, table, files)
@@ -80,11 +86,11 @@ def changed_rows(observed: Observation, table: UserTable) -> ChangedRows | None:
     return ChangedRows(inserted, removed)
 
 
-def changed_keys(observed: Observation, table: UserTable, key: Sequence[str]) -> Relation | None:
-    """Return one row for each key that users have changed, with its last commit and its row's hashes before and after."""
-    evaluator, commits, count = observed.lookup.evaluator, observed.user_commits, _changed_count(observed, table)
+def changed_keys(observed: Observation, table: UserTable, key: Sequence[str], commits: Sequence[LoggedCommit]) -> Relation | None:
+    """Return one row for each key that some `commits` have changed, with the last of them and its hashes before and after."""
+    evaluator, count = observed.lookup.evaluator, _changed_count(observed, table, commits)
     files = None if table.has_feed else _appended_files(table, commits)
-    if (feed := _as_feed(table, files, commits) if files and files.added else _feed(observed, table)) is None:
+    if (feed := _as_feed(table, files) if files and files.added else _feed(table, commits)) is None:
         return None
     identity = RowIdentity(table.schema, key)
     # `commit_cn` is the commit's version, converted to the scale on which this table numbers the row versions that it sends.
@@ -93,7 +99,7 @@ def changed_keys(observed: Observation, table: UserTable, key: Sequence[str]) ->
         f"{identity.hash} AS hash",
         f"{IS_INSERTION} AS is_insertion",
         f"_commit_version * {NUMBERS_PER_COMMIT} AS commit_cn",
-        "_commit_timestamp AS commit_at",
+        f"{_commit_time(observed, table, commits)} AS commit_at",
     )
     changed = materialized(evaluator, row_checks.net_changes(lazy(events, row_checks.FEED, count).node), count)
     # Each listed key is compared with its row in the table, so the feed need only list them all. The cheapest sign comes first.
@@ -112,10 +118,17 @@ def warn_about_feed(request: Request, doubt: str) -> None:
     logger.warning("Comparing all rows of table %s, because %s. To check the result, %s.", request.name.shown, doubt, verify)
 
 
-def _changed_count(observed: Observation, table: UserTable) -> int:
-    """Estimate how many rows users have changed. A commit that reports no count is assumed to replace the whole table."""
+def _commit_time(observed: Observation, table: UserTable, commits: Sequence[LoggedCommit]) -> str:
+    """Return SQL for the time of the commit of a row in the feed. The feed's own times can come from a wrong clock."""
+    first, times = commits[-1].commit.version, true_times(table, commits, observed.state)
+    by_offset = json.dumps([times.get(each) for each in range(first, commits[0].commit.version + 1)])
+    return f"timestamp_micros(from_json('{by_offset}', 'array<bigint>')[int(_commit_version - {first})])"
+
+
+def _changed_count(observed: Observation, table: UserTable, commits: Sequence[LoggedCommit]) -> int:
+    """Estimate how many rows some commits have changed. One that reports no count is assumed to replace the whole table."""
     size = observed.tally.rows + table.estimated_rows
-    return sum(size if each.changed_rows is None else each.changed_rows for each in observed.user_commits)
+    return sum(size if each.changed_rows is None else each.changed_rows for each in commits)
 
 
 def _files_of(table: UserTable, commits: Sequence[LoggedCommit]) -> FileChanges | None:
@@ -131,22 +144,18 @@ def _appended_files(table: UserTable, commits: Sequence[LoggedCommit]) -> FileCh
     return None if files is None or files.removed or files.has_deletion_vectors else files
 
 
-def _as_feed(table: UserTable, files: FileChanges, commits: Sequence[LoggedCommit]) -> DataFrame:
+def _as_feed(table: UserTable, files: FileChanges) -> DataFrame:
     """Return the rows of the files that some commits have appended, with the columns of a feed."""
-    times = F.create_map(*(F.lit(number) for each in commits for number in (each.commit.version, each.commit.micros)))
-    return data_files.read_files(table, files.added, files.stored).withColumns(
-        {
-            "_change_type": F.lit("insert"),
-            "_commit_version": F.col("version"),
-            "_commit_timestamp": F.timestamp_micros(times[F.col("version")]),
-        }
-    )
+    rows = data_files.read_files(table, files.added, files.stored)
+    return rows.withColumns({"_change_type": F.lit("insert"), "_commit_version": F.col("version")})
 
 
-def _feed(observed: Observation, table: UserTable) -> DataFrame | None:
-    """Return the change feed of the users' new commits, without the sync's own last write, or None if there is none."""
+def _feed(table: UserTable, commits: Sequence[LoggedCommit]) -> DataFrame | None:
+    """Return the change feed of some commits, without the sync's own writes between them, or None if there is none."""
     if not table.may_have_feed:
         return None
-    own_write = table.history.marked(observed.state.marker if observed.state else None)
-    feed = table.change_feed(observed.user_commits[-1].commit.version - 1)
-    return feed.where(f"_commit_version != {own_write.commit.version if own_write else -1}")
+    start, versions = commits[-1].commit.version - 1, {each.commit.version for each in commits}
+    others = [
+        each.commit.version for each in table.history.after(start) if each.changes_rows and each.commit.version not in versions
+    ]
+    return table.change_feed(start).where(~F.col("_commit_version").isin(others))

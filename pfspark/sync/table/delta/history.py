@@ -10,6 +10,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from enum import Enum, auto
 from functools import reduce
+from itertools import pairwise
 from typing import Any, NamedTuple
 
 from pydantic import BaseModel
@@ -22,6 +23,7 @@ from pfspark.storage.delta.quoting import literal
 
 MARKER_PREFIX = "pfspark-sync-"
 _MARKER = rf"({MARKER_PREFIX}[0-9a-f]+-\d+(?:-g[0-9a-f]+)?)"
+_NOTE = rf"{_MARKER}\[([^\]]*)\]"
 _KEEP_ROWS = {*MAINTENANCE_OPERATIONS, "ADD COLUMNS"}
 _ONLY_WRITE_ROWS = {"WRITE", "MERGE", "UPDATE", "DELETE", "TRUNCATE", "STREAMING UPDATE", "COPY INTO"}
 _BYPASS_FEED = ("REPLACE", "RENAME", "DROP COLUMNS", "CLONE", "RESTORE")
@@ -70,6 +72,7 @@ class LoggedCommit(NamedTuple):
         is_partial: Whether a condition has limited it to some rows.
         new_rows: How many rows it has written, other than copies of earlier ones, if its metrics say so.
         is_blind_append: Whether Delta has logged that it has neither read nor removed a file.
+        note: The text in brackets that follows its marker, if any. See `state.commit_notes`.
     """
 
     commit: Commit
@@ -82,6 +85,7 @@ class LoggedCommit(NamedTuple):
     is_partial: bool = False
     new_rows: int | None = None
     is_blind_append: bool = False
+    note: str = ""
 
     @property
     def is_unexplained(self) -> bool:
@@ -199,6 +203,12 @@ class History:
         """The newest commit."""
         return self.commits[0].commit
 
+    @property
+    def adjusted_versions(self) -> set[int]:
+        """The versions that Delta may show with a later time than their own, because it follows their predecessor's at once."""
+        pairs = pairwise(each.commit for each in self.commits)
+        return {later.version for later, earlier in pairs if later.micros - earlier.micros <= _ADJUSTMENT_MICROS}
+
     def reaches(self, version: int) -> bool:
         """Return whether this history goes back to `version`, or else to the oldest commit in the log."""
         return self.is_whole or self.commits[-1].commit.version <= max(version, 0)
@@ -274,6 +284,7 @@ def _parsed(rows: Sequence[Mapping[str, Any]], count: int) -> History:
             is_partial=row["is_partial"],
             new_rows=row["new_rows"],
             is_blind_append=row["is_blind_append"],
+            note=row["note"],
         )
         for row in sorted(rows, key=lambda row: -row["version"])
     ]
@@ -300,6 +311,7 @@ def _summarized(history: DataFrame) -> DataFrame:
         "operation",
         f"{_is_partial()} AS is_partial",
         f"regexp_extract({marked}, {literal(_MARKER)}, 1) AS marker",
+        f"regexp_extract({marked}, {literal(_NOTE)}, 2) AS note",
         f"coalesce({', '.join(changed)}) AS changed_rows",
         f"{metric('numTargetRowsCopied')} AS copied_rows",
         f"coalesce({metric('numTargetRowsInserted')}, {metric('num_target_rows_inserted')}) AS merged_rows",

@@ -13,7 +13,7 @@ from pyspark.sql import DataFrame
 from pyspark.sql import functions as F
 
 from pfspark.rules import row_instances
-from pfspark.rules.row_instances import HASHES, POSITIONS, PREFIX
+from pfspark.rules.row_instances import HASHES, POSITIONS, PREFIX, Candidates
 from pfspark.spark.data.relation import Relation
 from pfspark.spark.execution.evaluator import Evaluator
 from pfspark.sync.table.delta.user_table import UserTable
@@ -59,15 +59,14 @@ class Multiset:
         repeated = None if self.repeated.is_empty else for_join(self.table.spark, self.repeated)
         return row_instances.with_positions_in_place(rows, repeated)
 
-    def keyed_hashes(self, records: DataFrame, versions: DataFrame, *, pairs: bool) -> DataFrame:
+    def keyed_hashes(self, records: DataFrame, versions: DataFrame, *, among: Candidates) -> DataFrame:
         """Return a lazy DataFrame with a `key` and the `hash` for each row of the table.
 
         A row gets the key of a known instance with the same hash, or else a new key. `records` has all current records, and
-        `versions` the incoming row versions. With `pairs`, a row can also match an instance that the table is not known to have
-        had, as in its first synchronization.
+        `versions` the incoming row versions. `among` says which of their instances count.
         """
         rows = lazy(self._with_positions(self.table.hashes(self.version)), POSITIONS, self.table.estimated_rows)
-        return row_instances.with_keys(rows.node, records=records, versions=versions, prefix=self.new_keys.node, pairs=pairs)
+        return row_instances.with_keys(rows.node, records=records, versions=versions, prefix=self.new_keys.node, among=among)
 
     def _values(self, rows: DataFrame) -> DataFrame:
         """Add each row's `hash`, and its `position` among the rows with that hash."""

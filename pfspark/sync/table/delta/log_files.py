@@ -7,7 +7,7 @@ refusal is remembered for the session, so that later passes do not try again.
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any, TypeVar
 from weakref import WeakKeyDictionary
 
@@ -67,6 +67,18 @@ def _latest_schema(actions: DataFrame, version: int) -> str | None:
     )
     [row] = to_records(rows.agg(F.max_by("schemaString", "version").alias("schema")))
     return str(row["schema"]) if row["schema"] else None
+
+
+def logged_times(table: UserTable, versions: Sequence[int]) -> dict[int, int]:
+    """Return the time in microseconds that the writer of each of some commits has logged, as far as that can be read."""
+
+    def read() -> dict[int, int]:
+        paths = [path_in_log(table, f"{each:020}.json") for each in versions]
+        actions = file_reader(table).schema("commitInfo struct<timestamp:bigint>").json(paths)
+        rows = to_records(actions.select(version_of_file().alias("version"), "commitInfo.timestamp").dropna())
+        return {row["version"]: row["timestamp"] * 1000 for row in rows}
+
+    return attempt(table, read) or {}
 
 
 def version_of_file() -> Column:

@@ -344,7 +344,7 @@ class UserTable:
         reader = self.spark.read.format("delta").option("readChangeFeed", "true")
         reader = reader.option("startingVersion", str(after + 1)).option("endingVersion", str(self.commit.version))
         feed = reader.table(self.name.sql) if self.name.path is None else reader.load(self.name.path)
-        return as_values(feed, self.declared_schema, "_change_type", "_commit_version", "_commit_timestamp")
+        return as_values(feed, self.declared_schema, "_change_type", "_commit_version")
 
 
 def read_table(spark: SparkSession, name: TableName, known: Known | None = None, history: History | None = None) -> UserTable:

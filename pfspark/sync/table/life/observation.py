@@ -15,6 +15,7 @@ from pfspark.sync.table.delta.history import History, LoggedCommit, Match
 from pfspark.sync.table.delta.layouts import Layout
 from pfspark.sync.table.delta.user_table import NotDeltaError, UserTable, open_table
 from pfspark.sync.table.life import Action
+from pfspark.sync.table.life.commit_times import true_times
 from pfspark.sync.table.request import Request
 from pfspark.sync.table.state.pass_state import State, Tally, UnsentRebuild
 from pfspark.sync.table.state.records import Records, read_records
@@ -141,11 +142,16 @@ class Observation:
         return [each for each in self.new_commits if each.changes_rows and not (own and each.marker == own)]
 
     @property
-    def changed_rows(self) -> int | None:
-        """How many rows the `user_commits` have inserted, updated or deleted, or None if they do not say."""
-        commits = self.user_commits
+    def new_rows(self) -> int | None:
+        """The most rows that the `user_commits` can have inserted or updated, or None if they do not say."""
+        commits = [each for each in self.user_commits if each.operation != "DELETE"]
         are_counted = all((each.only_adds_rows or each.counts_changed_rows) and each.changed_rows is not None for each in commits)
         return sum(each.changed_rows or 0 for each in commits) if are_counted and self.shows_all_edits else None
+
+    def time_of(self, version: int) -> int | None:
+        """Return the time in microseconds at which a commit was really made, or None if the table's history does not have it."""
+        commits = [each for each in self.table.history.commits if each.commit.version == version] if self.table else []
+        return true_times(self.table, commits, self.state).get(version) if self.table else None
 
     @property
     def is_repaired(self) -> bool:

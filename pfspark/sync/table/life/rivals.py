@@ -16,6 +16,7 @@ from typing import NamedTuple
 from pfspark.rules.change_sets import START
 from pfspark.sync.table.change_sets import batches
 from pfspark.sync.table.change_sets.manifests import Manifest, Overwrite
+from pfspark.sync.table.delta.history import Match
 from pfspark.sync.table.life import FolderChange, Rivalry
 from pfspark.sync.table.life.observation import Observation
 from pfspark.sync.table.life.reseeding import follows_drop
@@ -67,10 +68,20 @@ def find_rivalry(observed: Observation, folder: FolderChange, rebuilt_at: int | 
         winner = max(contestants, key=lambda each: each.order)
         has_won = winner.manifest.store == store or (rebuilt_at or 0) > winner.overwrite.micros
         return Rivalry.WON if has_won else Rivalry.LOST, max(rebuilt_at or 0, winner.overwrite.micros)
-    unapplied = [each.overwrite.micros for each in sent if each.manifest.store != store and each.follows(observed.cursors)]
+    cursors = {**observed.cursors, **observed.listing.withdrawn_from(observed.cursors)}
+    following = (each for each in sent if rebuilt_at and each.follows(cursors))
+    unapplied = [each.overwrite.micros for each in following if _is_from_elsewhere(observed, each.manifest)]
     if not (rebuilt_at and unapplied):
         return Rivalry.NONE, rebuilt_at
     return Rivalry.LATER if rebuilt_at > max(unapplied) else Rivalry.EARLIER, rebuilt_at
+
+
+def _is_from_elsewhere(observed: Observation, manifest: Manifest) -> bool:
+    """Return whether another site has sent a change set, or this one from a commit that a restore of its machine has undone."""
+    if manifest.store != observed.request.store.name:
+        return True
+    table = observed.table
+    return table is not None and table.with_history_of(manifest.commit).history.match(manifest.commit) is Match.OTHER
 
 
 def rows_of_rival(observed: Observation) -> int:

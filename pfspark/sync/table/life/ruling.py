@@ -198,8 +198,9 @@ def _rebuilt_at(observed: Observation, finding: Finding) -> int | None:
     if not (table and observed.state and observed.request.is_from_replicate):
         return None
     if finding.rebuild:
-        return finding.rebuild.micros
-    return table.commit.micros if finding.change in _REDEFINED else None
+        version = finding.rebuild.version
+        return (None if version is None else observed.time_of(version)) or finding.rebuild.micros
+    return observed.time_of(table.commit.version) if finding.change in _REDEFINED else None
 
 
 def _has_same_definition(observed: Observation) -> bool:

@@ -13,6 +13,7 @@ from pyspark.sql.types import StructType
 from pfspark.sync.table.change_sets.generations import store_of
 from pfspark.sync.table.change_sets.listing import latest_announcement
 from pfspark.sync.table.change_sets.manifests import Manifest
+from pfspark.sync.table.change_sets.rewriting import altered_parts
 from pfspark.sync.table.delta import layouts
 from pfspark.sync.table.delta.layouts import Layout, is_followed
 from pfspark.sync.table.delta.user_table import CREATED_BY
@@ -84,7 +85,7 @@ def layout_to_follow(observed: Observation, writer: Writer) -> Layout | None:
     if not listing.has_all_versions({each: cn for each, cn in observed.cursors.items() if store_of(each) == latest.store}):
         return None
     if state is None or state.inherited is None:
-        return latest.layout if any(each.layout not in (None, latest.layout) for each in listing.complete) else None
+        return latest.layout if altered_parts(listing.complete) else None
     inherited = {part: value for part, value in state.inherited.items() if is_followed(part)}
     return latest.layout if state.altering or inherited != latest.layout.followed().digests() else None
 
@@ -97,5 +98,9 @@ def inherited_digests(observed: Observation, current: Layout) -> dict[str, str]:
     """
     if observed.state and (inherited := observed.state.inherited_by(current)) is not None:
         return inherited
-    announced = [{*each.layout.digests().items()} for each in observed.listing.complete if each.layout]
-    return dict(sorted(set.intersection(*announced)) + sorted(set.union(*announced) & current.digests().items()))
+    complete = observed.listing.complete
+    announced, altered = (
+        {part for each in complete if each.layout for part in each.layout.digests().items()},
+        altered_parts(complete),
+    )
+    return dict(sorted(announced - altered) + sorted(altered & current.digests().items()))

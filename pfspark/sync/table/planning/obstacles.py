@@ -9,14 +9,17 @@ from pfspark.errors import RefusedError, UsageError
 from pfspark.query.state.readiness import waits
 from pfspark.rules.row_decisions import Situation
 from pfspark.sync.table.change_sets import generations
+from pfspark.sync.table.delta.history import LoggedCommit
 from pfspark.sync.table.delta.user_table import open_table
 from pfspark.sync.table.life import Action
 from pfspark.sync.table.life.observation import Observation
 from pfspark.sync.table.notices import Notice
+from pfspark.sync.table.planning.situation import Classification
 from pfspark.sync.table.remedies import Commands, keep_replicating
+from pfspark.sync.table.state.commit_notes import CommitNote
 
 
-def find_obstacle(observed: Observation, situation: Situation) -> Notice | None:
+def find_obstacle(observed: Observation, classified: Classification) -> Notice | None:
     """Return a notice that says why the pass cannot start yet, or None if it can.
 
     It waits if replicated rows that it needs have not arrived, or if the options forbid a replacement that is due. A table that
@@ -26,6 +29,7 @@ def find_obstacle(observed: Observation, situation: Situation) -> Notice | None:
         UsageError: If the table does not exist and the pass cannot create it. A watching sync gets a RefusedError, and waits.
     """
     request, options, commands = observed.request, observed.request.options, observed.request.commands
+    situation = classified.situation
     # The table has no checkpoint to continue from, so it needs all rows of the last reseed (`is_seeded`).
     is_joining = observed.state is None and situation is not Situation.FULL_COPY
     if is_joining and (generation := observed.listing.generation) and not observed.listing.is_seeded:
@@ -50,8 +54,27 @@ def find_obstacle(observed: Observation, situation: Situation) -> Notice | None:
         if not observed.listing.sets:
             return Notice("it does not exist, and no rows have arrived to create it from", keep_replicating(commands))
     elif options.wait and situation is not Situation.ROUTINE and (observed.tally.keys or observed.table.count_rows()):
-        return _lag(observed)
+        return _lag(observed) or _lost_arrivals(observed, classified.unrecorded_write)
     return None
+
+
+def _lost_arrivals(observed: Observation, write: LoggedCommit | None) -> Notice | None:
+    """Return a notice if a `write` of the sync has applied changes which the lake has lost, and an unreachable site may have.
+
+    A restored lake that can read no peer takes itself for up to date. Only the table knows better.
+    """
+    note, store = CommitNote.of(write) if write else None, observed.request.store
+    if note is None or observed.listing.has_all_versions(note.received):
+        return None
+    if not (sites := sorted(observed.listing.folder.replicas.intersection(store.runner.unreachable_stores(store.org)))):
+        return None
+    predicate = f"waits, because the table has changes that the lake has lost, and site {' and '.join(sites)} cannot be reached"
+    return _waiting_notice(predicate, observed.request.commands)
+
+
+def is_caught_up(observed: Observation) -> bool:
+    """Return whether this site has all changes that it can get from the others, or the user has passed --no-wait."""
+    return not (observed.request.options.wait and (observed.request.store.is_rolled_back() or _lag(observed)))
 
 
 def _incomplete_folder(observed: Observation) -> Notice | None:

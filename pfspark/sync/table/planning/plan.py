@@ -108,12 +108,16 @@ class Plan:
         """The change sets that the pass must process, because the records do not include them.
 
         These are the table's own if a pass was interrupted after sending, or if records were lost. If the pass `reads_others`,
-        they include those of other sites.
+        they include those of other sites. Records with withdrawn versions need all change sets again.
         """
         state, cursors = self.observed.state, self.observed.cursors
         own = [each for each in self.writer.change_sets if self.situation.is_recovery or each.follows(cursors)]
         # A change set that follows lost ones is applied without advancing the cursor, so the state remembers it by its ID.
         past_gaps = (each for each in self.arrivals.past_gaps if not (state and each.id in state.past_gaps))
+        if self.observed.listing.withdrawn_from(cursors):
+            applied = (each.manifest for each in self.observed.listing.sets if each.is_complete)
+            others = [each for each in applied if each.writer != self.writer.label and not each.follows(cursors)]
+            return [*own, *others, *self.arrivals.ready, *self.arrivals.past_gaps]
         return [*own, *self.arrivals.ready, *past_gaps] if self.reads_others else own
 
     @property
@@ -169,7 +173,7 @@ class Plan:
         if not has_announced and (self.starts_generation or len(observed.listing.sets) == len(self.writer.change_sets)):
             return read_layout(observed.table) if observed.request.options.sends else None
         announced = layout_source.last_own_announcement(observed, self.writer)
-        if not (announced and (self.situation is Situation.RESEND or layout_source.may_have_unsent_layout(observed))):
+        if not (announced and (self.situation.is_recovery or layout_source.may_have_unsent_layout(observed))):
             return None
         return None if (layout := read_layout(observed.table)) == announced.layout else layout
 
@@ -329,7 +333,7 @@ def _find_arrivals(observed: Observation, writer: Writer) -> Arrivals:
     # A change set that is not ready needs no wait if one that is ready replaces it.
     reached = {**observed.cursors, **{each.writer: each.number for each in sorted(ready, key=lambda each: each.number)}}
     not_ready = [each for each in others if each.manifest.follows(reached)]
-    complete = [each.manifest for each in not_ready if each.is_complete]
+    complete = [each.manifest for each in not_ready if each.is_complete and not listing.is_forked(each.manifest)]
     lost = listing.stores_with_lost_changes() if complete else set()
     past_gaps = [each for each in complete if each.store in lost]
     return Arrivals(ready, past_gaps, waiting=[each.manifest for each in not_ready if each.manifest not in past_gaps])

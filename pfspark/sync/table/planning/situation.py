@@ -2,8 +2,9 @@
 
 A pass *recovers* if its records may lack something that the table has sent or received, as after a restore of the lake. It finds
 its writer again by the `Manifest.source`, and takes all change sets as incoming. The table is known to have had its own versions,
-and those that equal its rows just after the sync's last commit (`row_decisions.proven_versions`). The records are rebuilt from
-these. A row that still differs is paired with an equal version if there is one, and is otherwise sent so that it loses conflicts.
+and those that equal its rows just after the sync's last commit (`row_recovery.proven_versions`). The records are rebuilt from
+these, and from the rows that no user has edited (`comparing.recovery`). A row that still differs is paired with an equal version
+if there is one, and is otherwise sent so that it loses conflicts.
 
 A pass that was killed after it had sent needs no recovery. The next one finds that change set above its own cursor, unless
 it has been pruned since.
@@ -16,8 +17,8 @@ from dataclasses import dataclass
 
 from pfspark.rules.change_sets import START
 from pfspark.rules.row_decisions import Situation
-from pfspark.sync.table.change_sets import generations
-from pfspark.sync.table.change_sets.manifests import Manifest
+from pfspark.sync.table.change_sets import forks, generations
+from pfspark.sync.table.change_sets.manifests import Link, Manifest
 from pfspark.sync.table.delta.history import LoggedCommit, Match
 from pfspark.sync.table.life import Action
 from pfspark.sync.table.life.observation import Observation
@@ -37,6 +38,7 @@ class Writer:
         previous: The number up to which the folder has all its versions.
         floor: The highest number that it is known to have used.
         number: The number of the change set that this pass may send.
+        chain: The `Manifest.chain` of that change set. One that repeats lost versions has none, because it overlaps later ones.
     """
 
     label: str
@@ -44,6 +46,7 @@ class Writer:
     previous: int
     floor: int
     number: int
+    chain: tuple[Link, ...]
 
     def has_sent_beyond(self, cursors: Mapping[str, int]) -> bool:
         """Return whether it has sent a change set that records with these cursors lack, as an interrupted pass has."""
@@ -90,6 +93,7 @@ def _are_records_outdated(observed: Observation, writer: Writer) -> bool:
 
     That is so if the table has sent changes but has no state, if the outcome of an earlier write is unrecorded or uncertain, if
     the site has recovered from a loss since the last pass, or if the table can no longer send under its recorded label.
+    Records that may have withdrawn versions are outdated too.
     """
     state, abandoned = observed.state, observed.progress.abandoned
     # An earlier pass has made its write, but could not find it in the table's history, and so has not confirmed its records.
@@ -98,6 +102,8 @@ def _are_records_outdated(observed: Observation, writer: Writer) -> bool:
     if state is None:
         return bool(writer.change_sets)
     if writer.lacks_proof(state.cursors):  # a killed pass has sent versions, which have been pruned since
+        return True
+    if observed.listing.withdrawn_from(state.cursors):
         return True
     is_write_in_doubt = state.is_in_doubt or (abandoned is not None and not observed.has_all_commits)
     return is_write_in_doubt or state.incarnation != observed.incarnation or state.writer != writer.label
@@ -128,12 +134,15 @@ def _writer(observed: Observation) -> Writer:
     # A change set `is_linked` if it and all earlier ones of its writer are complete. `START` means that nothing was sent.
     own = [each for each in observed.listing.sets if each.manifest.writer == label]
     floor = max((observed.cursors.get(label, START), *(each.manifest.number for each in own)))
+    last = max((Link(each.manifest.number, each.manifest.token) for each in own if each.is_linked), default=Link(START, ""))
+    number = max(table.commit.version * NUMBERS_PER_COMMIT if table else 0, floor + 1)
     return Writer(
         label=label,
-        change_sets=[each.manifest for each in own if each.is_complete],
-        previous=max((each.manifest.number for each in own if each.is_linked), default=START),
+        change_sets=[each.manifest for each in own if each.is_complete and not observed.listing.is_forked(each.manifest)],
+        previous=last.number,
         floor=floor,
-        number=max(table.commit.version * NUMBERS_PER_COMMIT if table else 0, floor + 1),
+        number=number,
+        chain=(last, Link(number, forks.new_token())) if last.number == floor else (),
     )
 
 
@@ -146,7 +155,7 @@ def _earlier_label(observed: Observation) -> str | None:
     """
     if observed.table is None or observed.request.options.reset:
         return None
-    listed = [each.manifest for each in observed.listing.sets]
+    listed = [each.manifest for each in observed.listing.sets if not observed.listing.is_forked(each.manifest)]
     if observed.state:
         label: str | None = observed.state.writer
     else:
@@ -154,7 +163,7 @@ def _earlier_label(observed: Observation) -> str | None:
     unrecorded = [each for each in listed if each.writer == label and each.follows(observed.cursors)]
     if not unrecorded:
         return label
-    last = unrecorded[-1].commit
+    last = max(unrecorded, key=lambda each: each.number).commit
     history = observed.table.with_history_of(last).history
     is_cleaned_up = history.at(last.version) is None and history.latest.version > last.version
     return label if is_cleaned_up or history.match(last) is Match.SAME else None

@@ -109,6 +109,7 @@ class TablePosition:
         is_copy: Whether it has its definition from the replicated table, or None until a pass needs to know.
         has_unsent_layout: Whether it may have a layout that it has yet to announce, or None if no pass has compared them.
         pending_layout: The layout that ALTER statements must still give it after a replacement.
+        removed_edits: The versions before and after each series of unsent edits that a rejection must still bring back.
         has_hidden_edits: Whether it may have edits that no later commit shows, so that the next pass must compare all rows.
         has_lost_rows: Whether some unsent deletions may be damage, because no user's statement has made them.
         unsent_rebuild: A rebuild or an overwrite that waits. Later passes may no longer find its commit among the new ones.
@@ -128,6 +129,7 @@ class TablePosition:
     is_copy: bool | None = None
     has_unsent_layout: bool | None = None
     pending_layout: Layout | None = None
+    removed_edits: list[tuple[int, int]] = field(default_factory=list)
     has_hidden_edits: bool = False
     has_lost_rows: bool = False
     unsent_rebuild: UnsentRebuild | None = None
@@ -196,6 +198,7 @@ class FolderPosition:
         writer: The label of the table's own change sets.
         incarnation: The incarnation of the store's replica, which changes when the store recovers from a loss.
         cursors: For each writer, the number up to which the records have all its versions.
+        tokens: The `Link.token` at each cursor, which tells the branches of a fork apart, if the change set had one.
         generation: The reseed to which these change sets belong.
         folder: The ID of the folder, and `settled_ranges` its changes that the next pass need not read. The field `settled` of
             earlier releases is ignored, because it could have a deletion without its post.
@@ -208,6 +211,7 @@ class FolderPosition:
     writer: str
     incarnation: int
     cursors: dict[str, int] = field(default_factory=dict)
+    tokens: dict[str, str] = field(default_factory=dict)
     generation: Generation | None = None
     folder: str | None = None
     settled_ranges: list[tuple[str, int, int]] = field(default_factory=list)
@@ -323,6 +327,12 @@ class State(TablePosition, FolderPosition, PassSummary):
         """Whether the table's replication has ended with a drop, so that this state only remembers it."""
         return bool(self.generation and self.generation.is_dropped)
 
+    @property
+    def has_sent_all_edits(self) -> bool:
+        """Whether the folder has got every edit that the table had at the `commit`."""
+        has_unsent = self.tally.waiting.get(Wait.SEND) or self.unsent_rebuild or self.removed_edits
+        return not (has_unsent or self.has_hidden_edits or self.is_in_doubt)
+
     @staticmethod
     def from_json(text: str) -> State:
         """Parse the result of `to_json`, of this or any earlier release."""
@@ -409,6 +419,10 @@ class State(TablePosition, FolderPosition, PassSummary):
     def with_layout_finished(self) -> State:
         """Return the state that follows the ALTER statements of its `pending_layout`, which have changed the properties."""
         return replace(self._next(), pending_layout=None, detail=None)
+
+    def with_edits_repeated(self) -> State:
+        """Return the state that follows the statements for its `removed_edits`. The next pass takes them for a user's."""
+        return replace(self._next(), removed_edits=[])
 
     def with_source_followed(self, inherited: dict[str, str], notices: list[StoredNotice]) -> State:
         """Return the state that follows the statements for the parts in `altering`. `notices` describe those that have failed."""

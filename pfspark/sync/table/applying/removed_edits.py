@@ -1,0 +1,123 @@
+"""Bring back the unsent edits that a rejected overwrite has removed.
+
+A rejection gives the table its replicated rows again, which never had those edits. Only its history has them. They are made again
+by a statement without a marker, which the next pass sends like a user's. A row is changed only if it is as the edit found it, so
+this can be repeated after a kill, and overwrites no later change.
+"""
+
+from __future__ import annotations
+
+import logging
+from functools import partial
+
+from pyspark.sql import DataFrame
+from pyspark.sql import functions as F
+
+from pfspark.errors import RefusedError
+from pfspark.model.command_lines import run_sql
+from pfspark.rules import row_instances, row_recovery
+from pfspark.rules.row_decisions import ROWS
+from pfspark.spark.data.conversion import to_records
+from pfspark.sync.table.applying.writing import read_written_table, require_current
+from pfspark.sync.table.comparing.decisions import Decisions
+from pfspark.sync.table.delta import table_writes
+from pfspark.sync.table.delta.fallbacks import try_read
+from pfspark.sync.table.delta.history import MARKER_PREFIX
+from pfspark.sync.table.delta.table_writes import Writes
+from pfspark.sync.table.delta.user_table import UserTable
+from pfspark.sync.table.life import Action, Loss
+from pfspark.sync.table.life.observation import Observation
+from pfspark.sync.table.planning.plan import Plan
+from pfspark.sync.table.planning.unsent_commits import find_unsent_commits
+from pfspark.sync.table.rows import columns
+from pfspark.sync.table.rows.key_filter import ALL_KEYS
+from pfspark.sync.table.rows.row_identity import RowIdentity
+from pfspark.sync.table.rows.sizing import lazy
+from pfspark.sync.table.state.pass_state import State
+
+logger = logging.getLogger(__name__)
+
+_TAG = f"{MARKER_PREFIX}undo"
+"""Identifies the statement in its errors and in the table's log. It lacks the numbers of a marker."""
+
+
+def after_pass(plan: Plan, decisions: Decisions) -> list[tuple[int, int]]:
+    """Return the `State.removed_edits` that a pass leaves. It has some only if it carries out a rejection."""
+    observed, inputs, table = plan.observed, decisions.inputs, plan.observed.written_table
+    refills_unasked = observed.action is Action.REFILL and not observed.request.options.refill
+    if table is None or not (refills_unasked or not inputs.restored.is_empty or not inputs.discarded.is_empty):
+        return []
+    if (unsent := find_unsent_commits(observed, table)) is None:
+        state = observed.state or observed.former_state
+        if (overwrite := state and state.unsent_rebuild) and overwrite.follows_edits and overwrite.first_version:
+            _warn(table, overwrite.first_version - 1, "its history no longer tells them")
+        return []
+    overwrites = {each.commit.version for each in unsent.commits if table.is_overwritten_by(each)}
+    earlier = (each for each in unsent.commits if each.commit.version < max(overwrites, default=0))
+    return unsent._replace(commits=[each for each in earlier if each.commit.version not in overwrites]).spans
+
+
+def repeat(observed: Observation, state: State) -> None:
+    """Make the `removed_edits` of a state again, one series in each commit, and store that they are done."""
+    require_current(observed)
+    for before, after in state.removed_edits:
+        table = read_written_table(observed, state)
+        try:
+            overtaken = try_read(partial(_repeat_span, observed, table, before, after), "Cannot repeat the removed edits")
+        except RefusedError as error:
+            logger.info("Cannot repeat the removed edits: %s", error)
+            overtaken = None
+        if overtaken != 0:
+            _warn(table, after, "their rows have changed since" if overtaken else "they cannot be read or written")
+    observed.records.append(state.with_edits_repeated())
+
+
+def _repeat_span(observed: Observation, table: UserTable, before: int, after: int) -> int:
+    """Make the edits between two versions again, and return the number of those that later changes have overtaken."""
+    assert observed.state is not None
+    evaluator, key = observed.lookup.evaluator, observed.state.key
+    earlier, later, present = (_keyed_rows(table, key, each) for each in (before, after, None))
+    first, second, third = (
+        lazy(each.select("key", "hash"), ROWS, table.estimated_rows).node for each in (earlier, later, present)
+    )
+    missing = evaluator.run(row_recovery.missing_edits(first, second, present=third, has_key=bool(key))).frame(table.spark)
+    edits = missing.where("not is_overtaken")
+    writes = _updates(edits, earlier, later) if key else _insertions_and_removals(edits, earlier, later)
+    [counts] = to_records(writes.agg(F.count("*").alias("writes"), F.count_if("is_removal").alias("removals")))
+    # Deletions that would have been held are among those that the administrator has rejected.
+    if Loss(2 * counts["removals"] - counts["writes"], observed.tally.rows).exceeds(observed.request.options.limit):
+        writes, counts["writes"] = writes.where("not is_removal"), counts["writes"] - counts["removals"]
+    if counts["writes"]:
+        rows = writes.select("key", "expected", "is_removal", *columns.value_names(table.schema))
+        table_writes.merge(table, Writes(rows, counts["writes"], table.schema, key, _TAG, ALL_KEYS))
+        table.with_latest_history().sync_to_disk()
+    return missing.where("is_overtaken").count()
+
+
+def _keyed_rows(table: UserTable, key: tuple[str, ...], version: int | None) -> DataFrame:
+    """Return the rows of a version in the table's present columns, with their `hash`, and a `key` that may be just that."""
+    identity = RowIdentity(table.schema, key)
+    rows = table.rows().limit(0) if version == -1 else table.rows_as(table.schema, version)
+    return rows.withColumn("hash", F.expr(identity.hash)).withColumn("key", F.expr(identity.key if key else "string(hash)"))
+
+
+def _updates(edits: DataFrame, earlier: DataFrame, later: DataFrame) -> DataFrame:
+    """Return the writes for the `missing_edits` of a table with a key. A removal has the values of the row that it removes."""
+    written = later.join(edits, "key").where("hash = after").withColumn("is_removal", F.lit(False))
+    removed = earlier.join(edits, "key").where("after is null").withColumn("is_removal", F.lit(True))
+    return written.unionByName(removed).dropDuplicates(["key"]).withColumnRenamed("before", "expected")
+
+
+def _insertions_and_removals(edits: DataFrame, earlier: DataFrame, later: DataFrame) -> DataFrame:
+    """Return the writes for the `missing_edits` of a table without a key."""
+    counts = edits.fillna(0)
+    inserted, removed = (row_instances.with_positions(each.join(counts, "key")) for each in (later, earlier))
+    writes = inserted.where("position > before").unionByName(removed.where("position > after"))
+    return writes.withColumns({"is_removal": F.expr("after < before"), "expected": F.expr("IF(after < before, hash, NULL)")})
+
+
+def _warn(table: UserTable, version: int, cause: str) -> None:
+    logger.warning(
+        "Table %s may have had unsent edits before its overwrite that the rejection does not bring back, because %s. "
+        "To see them, %s.", table.name.shown, cause, run_sql(f"SELECT * FROM {table.name.sql} VERSION AS OF {version}"),
+    )  # fmt: skip

@@ -1,0 +1,155 @@
+"""Find out from a table's own history what its records lack, as after a loss or a restore of the lake.
+
+The history shows which rows the table had after its last pass, and which keys users have edited since it last sent all edits.
+Neither depends on versions that pruning may have removed from the folder. The rules are in `row_recovery`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from pyspark.sql import DataFrame
+
+from pfspark.rules import row_instances, row_recovery
+from pfspark.rules.row_decisions import ROWS
+from pfspark.rules.row_instances import Candidates
+from pfspark.spark.data.conversion import struct
+from pfspark.spark.data.relation import Relation
+from pfspark.sync.table.comparing.user_changes import changed_keys
+from pfspark.sync.table.delta.fallbacks import try_read
+from pfspark.sync.table.delta.keyless import read_multiset
+from pfspark.sync.table.delta.user_table import UserTable
+from pfspark.sync.table.planning.plan import Plan
+from pfspark.sync.table.planning.situation import NUMBERS_PER_COMMIT
+from pfspark.sync.table.planning.unsent_commits import UnsentCommits, find_unsent_commits
+from pfspark.sync.table.rows.sizing import lazy
+from pfspark.sync.table.state.commit_notes import CommitNote
+
+MAX_COMPARED_SPANS = 8
+"""The most series of users' commits for which a table without a feed is read twice each."""
+_NO_KEYS = Relation.empty(struct("key string"))
+
+
+def without_withdrawn(plan: Plan, records: Relation, versions: Relation) -> Relation:
+    """Return the records without the versions that a restored site may have withdrawn."""
+    observed = plan.observed
+    if not (observed.state and (numbers := observed.listing.withdrawn_from(observed.cursors))):
+        return records
+    # A reset or a refill gives the table another writer.
+    own = {observed.state.writer, *(each.writer for each in observed.listing.complete if each.source == observed.source)}
+    ranges = ({"origin": each, "above": above, "is_own": each in own} for each, above in numbers.items())
+    withdrawn, has_key = Relation.of(ranges, row_recovery.WITHDRAWN).node, bool(plan.columns.key)
+    return observed.lookup.evaluator.run(
+        row_recovery.without_withdrawn(records.node, withdrawn=withdrawn, versions=versions.node, has_key=has_key)
+    )
+
+
+def rows_after_unrecorded_pass(plan: Plan, versions: Relation, records: Relation) -> Relation | None:
+    """Return the key and the hash of each row that the table had after the last pass that is missing from the records.
+
+    These rows show which replicated versions the table has already had. If that version of the table can no longer be read, the
+    note of its commit tells them. Return None if there is no such pass, or nothing tells.
+    """
+    table, evaluator, version = plan.observed.table, plan.observed.lookup.evaluator, _version_after_unrecorded_pass(plan)
+    if table is None or version is None:
+        return None
+
+    def read() -> Relation:
+        if plan.columns.key:
+            return evaluator.run(_rows_at(table, plan.columns.key, version))
+        multiset = read_multiset(evaluator, table, plan.new_keys, version)
+        return evaluator.run(multiset.keyed_hashes(records.node, versions.node, among=Candidates.ALL))
+
+    if (rows := try_read(read, f"Cannot read version {version} of {table.name.shown}")) is not None:
+        return rows
+    write = plan.unrecorded_write
+    note = CommitNote.of(write) if write and write.commit.version == version else None
+    if not (note and note.is_all_written and plan.observed.listing.has_all_applied(note.received)):
+        return None
+    cursors = Relation.of(({"origin": each, "last": cn} for each, cn in note.cursors.items()), "origin string, last bigint")
+    return evaluator.run(row_recovery.expected_rows(_with_insertions(plan, versions), cursors=cursors.node))
+
+
+def _version_after_unrecorded_pass(plan: Plan) -> int | None:
+    """Return the table's version after the last pass that is missing from the records, or None if no such version is known.
+
+    Records can lack a pass after a restore of the lake, for example, but the table's history still shows its write. If it has
+    none, a change set that has left no edit unsent counts. In a table without a key, any later change set does: equal rows are
+    told apart only by how many there are, so they must be counted at a version that has all the rows which the table has sent.
+    """
+    table, written = plan.observed.table, plan.unrecorded_write.commit.version if plan.unrecorded_write else None
+    if table is None or (written is not None and plan.columns.key) or (plan.observed.state and written is None):
+        return written
+    sent = [each.commit.version for each in plan.writer.change_sets if each.has_all_edits or not plan.columns.key]
+    versions = sent + ([] if written is None else [written])
+    return max(versions) if versions and table.history.at(max(versions)) else None  # a shorter history could hide a later write
+
+
+def with_proven_versions(
+    plan: Plan, records: Relation, versions: Relation, synchronized: Relation | None, settings: Relation
+) -> Relation:
+    """Add those of the incoming `versions` to the records that the table has had, so that they are not treated as new.
+
+    These are the ones that it has sent itself, and those that equal the `synchronized` rows, which it had just after the missing
+    pass.
+    """
+    version = None if synchronized is None else _version_after_unrecorded_pass(plan)
+    # Convert the Delta version of the `synchronized` rows to the scale on which this table numbers its row versions.
+    numbers = [] if version is None else [{"written_cn": version * NUMBERS_PER_COMMIT}]
+    proven = row_recovery.proven_versions(
+        _with_insertions(plan, versions),
+        written=(Relation.empty(struct(ROWS)) if synchronized is None else synchronized).node,
+        settings=settings.node,
+        written_cn=Relation.of(numbers, "written_cn bigint").node,
+    )
+    return plan.observed.lookup.evaluator.run(row_recovery.with_proven(records.node, proven=proven))
+
+
+def _with_insertions(plan: Plan, versions: Relation) -> DataFrame:
+    """Return the versions together with any insertions that were pruned from those of a table without a key."""
+    lacks_insertions = not plan.columns.key and any(each.superseded_by is not None for each in plan.incoming)
+    return row_instances.with_implied_insertions(versions.node) if lacks_insertions else versions.node
+
+
+def with_unedited_rows(plan: Plan, records: Relation, versions: Relation, rows: Relation) -> Relation:
+    """Make the records of a recovering table agree with those of its `rows` that users have certainly not edited.
+
+    A table without a key needs none of this, because the deletion of a row still tells its hash.
+    """
+    observed = plan.observed
+    if not (observed.table and plan.columns.key and plan.situation.is_recovery) or versions.is_empty:
+        return records
+    unsent = find_unsent_commits(observed, observed.table)
+    if unsent is None or (edited := _edited_keys(plan, unsent)) is None:
+        return records
+    return observed.lookup.evaluator.run(
+        row_recovery.with_unedited_rows(records.node, rows=rows.node, edited=edited.node, versions=versions.node)
+    )
+
+
+def _edited_keys(plan: Plan, unsent: UnsentCommits) -> Relation | None:
+    """Return the keys that some commits have changed, from the feed or else from the versions around them, or None."""
+    evaluator, key, (table, commits) = plan.observed.lookup.evaluator, plan.columns.key, unsent
+    consequence = f"Taking every differing row of {table.name.shown} for an edit, because its history cannot be read"
+    if not commits:
+        return _NO_KEYS
+    if not any(each.bypasses_feed for each in commits):
+        listed = try_read(lambda: changed_keys(plan.observed, table, key, commits), consequence)
+        if listed is not None:
+            return listed.select(_NO_KEYS.columns)
+
+    def read() -> Relation:
+        edited = _NO_KEYS
+        for span in unsent.spans:
+            before, after = (_rows_at(table, key, each) for each in span)
+            edited = edited.union(evaluator.run(row_recovery.changed_keys(after, before=before)))
+        return edited
+
+    return try_read(read, consequence) if len(unsent.spans) <= MAX_COMPARED_SPANS else None
+
+
+def _rows_at(table: UserTable, key: Sequence[str], version: int) -> DataFrame:
+    """Return a graph node with the `ROWS` of a version of a table. It has none before its first."""
+    return (
+        Relation.empty(struct(ROWS)) if version < 0 else lazy(table.hashed_rows(key, version), ROWS, table.estimated_rows)
+    ).node

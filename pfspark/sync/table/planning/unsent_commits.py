@@ -1,0 +1,68 @@
+"""Find the commits of a table whose rows the folder may lack, from its history and the folder's manifests alone."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from itertools import groupby, takewhile
+from typing import NamedTuple
+
+from pfspark.sync.table.delta.history import Commit, LoggedCommit, Match
+from pfspark.sync.table.delta.user_table import UserTable
+from pfspark.sync.table.life.observation import SEARCHED_COMMITS, Observation
+from pfspark.sync.table.planning.plan import is_created_by_sync
+from pfspark.sync.table.state.commit_notes import CommitNote
+
+
+class UnsentCommits(NamedTuple):
+    """Some `commits`, newest first, and the `table` with a history that has them."""
+
+    table: UserTable
+    commits: Sequence[LoggedCommit]
+
+    @property
+    def spans(self) -> list[tuple[int, int]]:
+        """The versions before and after each series of these commits that no other change interrupts, oldest first."""
+        wanted = {each.commit.version for each in self.commits}
+        changes = (each.commit.version for each in reversed(self.table.history.commits) if each.changes_rows)
+        series = ([*versions] for is_wanted, versions in groupby(changes, wanted.__contains__) if is_wanted)
+        return [(each[0] - 1, each[-1]) for each in series]
+
+
+def find_unsent_commits(observed: Observation, table: UserTable) -> UnsentCommits | None:
+    """Return the commits whose rows the folder may lack, or None if the history does not show them all.
+
+    These are the users' commits that are not known to be sent, and the latest writes of the sync if the folder has lost what they
+    have applied.
+    """
+    request, listing = observed.request, observed.listing
+    table = table.with_history_from(table.commit.version - SEARCHED_COMMITS)
+    writes = [each for each in table.history.commits if request.is_own_marker(each.marker, listing.generation)]
+    lost = [*takewhile(lambda each: (note := CommitNote.of(each)) and not listing.has_all_applied(note.received), writes)]
+    if (sent := _last_sent_version(observed, table, writes)) is None:
+        return None
+    start = min([sent, *(each.commit.version - 1 for each in lost)])
+    if len(commits := table.history.after(start)) < table.commit.version - start:
+        return None
+    explained = {each.commit.version for each in writes[len(lost) :]}
+    changing = (each for each in commits if each.changes_rows and each.operation != "CREATE TABLE")
+    return UnsentCommits(table, [each for each in changing if each.commit.version not in explained])
+
+
+def _last_sent_version(observed: Observation, table: UserTable, writes: Sequence[LoggedCommit]) -> int | None:
+    """Return the latest version of the table up to which the folder has all its edits, or None if none is known."""
+    notes = (note for each in writes if (note := CommitNote.of(each)) and note.sent_up_to is not None)
+    noted = next((each.sent_up_to for each in notes if observed.listing.has_all_applied(each.cursors)), None)
+    sent = [each.version for each in _sent_commits(observed) if table.history.match(each) is Match.SAME]
+    if versions := sent + ([] if noted is None else [noted]):
+        return max(versions)
+    return -1 if table.history.at(0) and is_created_by_sync(table) else None
+
+
+def _sent_commits(observed: Observation) -> Iterator[Commit]:
+    """Yield the commits at which a pass has left no edit unsent, according to the folder or to the last state."""
+    listing, state = observed.listing, observed.state or observed.former_state
+    for each in (each.manifest for each in listing.sets if each.is_linked and each.manifest.has_all_edits):
+        if each.source == observed.source or (state and each.writer == state.writer):
+            yield each.commit
+    if state and state.commit and state.has_sent_all_edits and listing.has_all_applied(state.cursors):
+        yield state.commit

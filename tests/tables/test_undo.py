@@ -1,0 +1,84 @@
+"""A rejection and a RESTORE bring each row back exactly once."""
+
+import pytest
+
+from pfspark.sync.table.state.pass_state import State
+from tests.support.schemas import assert_equal_without_problems
+from tests.support.syncs import Killed
+from tests.support.table_sync import FEED, kill
+from tests.tables.test_recovery import KEYED, numbered
+
+pytestmark = pytest.mark.data_loss
+
+LIMIT = {"max_delete": 2}
+TEN = [(number, "old") for number in range(10)]
+
+
+def hold_deletions_at_the_copy(eu, us, *names):
+    """Each deletion is below the limit, but the copy sees both at once."""
+    for name in names:
+        eu[name].create(numbered(10), FEED)
+    eu.replicate(**LIMIT), us.replicate(**LIMIT)
+    for bound in 4, 7:
+        for name in names:
+            eu[name].sql(f"DELETE FROM $t WHERE id < {bound}")
+        eu.replicate(**LIMIT)
+    us.replicate(**LIMIT)
+    assert us.held().keys() == {*names}
+
+
+@pytest.mark.integration
+def test_rows_without_a_key_that_return_end_the_hold_of_their_deletion(hosts):
+    eu, us = hosts
+    hold_deletions_at_the_copy(eu, us, "inserted")
+    eu["inserted"].sql("INSERT INTO $t SELECT * FROM $t VERSION AS OF 0 WHERE id < 6"), eu.replicate(**LIMIT)
+    us.decide(inserted="reject"), us.replicate(**LIMIT), eu.replicate(**LIMIT)
+    assert eu["inserted"].rows() == us["inserted"].rows() == TEN and eu.problems == us.problems == {}
+
+
+@pytest.mark.exhaustive
+@pytest.mark.parametrize("is_concurrent", [False, True])
+def test_restore_and_rejection_of_the_same_deletions_double_no_row(hosts, is_concurrent):
+    eu, us = hosts
+    hold_deletions_at_the_copy(eu, us, "t")
+    eu["t"].sql("RESTORE TABLE $t TO VERSION AS OF 0"), eu.replicate(**LIMIT), us.decide(t="reject")
+    if is_concurrent:
+        with us.sites.unreachable("eu"):
+            assert us.replicate(**LIMIT) == {"t": {"rows_sent": 7}}
+    assert_equal_without_problems(us, eu, **LIMIT)
+    assert eu["t"].rows() == TEN and eu["t"].conflicts() == []
+
+
+@pytest.mark.parametrize(
+    ("properties", "overwrite"),
+    [
+        pytest.param(KEYED, "INSERT OVERWRITE $t", marks=pytest.mark.integration, id="overwrite"),
+        pytest.param({}, "INSERT OVERWRITE $t", marks=pytest.mark.exhaustive, id="no key"),
+        pytest.param(KEYED, "CREATE OR REPLACE TABLE $t USING delta AS", marks=pytest.mark.exhaustive, id="rebuild"),
+    ],
+)
+def test_rejected_overwrite_gives_back_the_unsent_edits_that_it_has_removed(hosts, properties, overwrite):
+    eu, us = hosts
+    eu["t"].create(numbered(10), properties), eu.replicate(**LIMIT)
+    eu["t"].sql("INSERT INTO $t VALUES (10, 'new')", "UPDATE $t SET v = 'new' WHERE id = 0", "DELETE FROM $t WHERE id = 9")
+    eu["t"].sql(f"{overwrite} SELECT 0 AS id, 'bad' AS v"), eu.replicate(**LIMIT)
+    eu.decide(t="reject"), eu.replicate(**LIMIT), us.replicate(**LIMIT)
+    assert eu["t"].values() == us["t"].values() == dict(TEN[:9]) | {0: "new", 10: "new"} and eu.problems == us.problems == {}
+
+
+@pytest.mark.exhaustive
+@pytest.mark.parametrize("properties", [KEYED, FEED], ids=["key", "no key"])
+def test_rejection_gives_back_edits_between_overwrites_once_despite_a_receiving_call_and_a_kill(hosts, properties, monkeypatch):
+    eu, us = hosts
+    eu["t"].create(numbered(10), properties), eu.replicate(**LIMIT), us.replicate(**LIMIT)
+    eu["t"].sql("INSERT INTO $t VALUES (10, 'new')"), eu.replicate(direction="receive")
+    eu["t"].sql("TRUNCATE TABLE $t"), eu.replicate(direction="receive")
+    us["t"].sql("UPDATE $t SET v = 'us' WHERE id = 0"), us.replicate(**LIMIT), eu.replicate(**LIMIT)
+    eu["t"].sql("INSERT INTO $t VALUES (11, 'new')", "INSERT OVERWRITE $t VALUES (12, 'bad')"), eu.replicate(**LIMIT)
+    assert us.replicate(**LIMIT) == {}
+    eu.decide(t="reject")
+    with monkeypatch.context() as patch, pytest.raises(Killed):
+        patch.setattr(State, "with_edits_repeated", lambda _: kill())
+        eu.replicate(**LIMIT)
+    assert_equal_without_problems(eu, us, **LIMIT)
+    assert us["t"].values() == dict(TEN) | {0: "us", 10: "new", 11: "new"}
