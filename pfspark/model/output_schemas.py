@@ -542,8 +542,8 @@ folder | string | folder that the sync was given
 target | string | directory, mailbox, table or schema
 watching | boolean | whether it was last started with `--watch`
 problems | array<struct<{_SYNC_PROBLEM}>> | whether it is `stopped` or `blocked`, has `held` deletions or `skipped` \
-entries, `differs` from the replicated rows, or is `overdue` with an erasure, with their number, the start and age by the system \
-time, and an explanation
+entries, `differs` from the replicated rows or another site, or is `overdue` with an erasure, with their number, the start and \
+age by the system time, and an explanation
 last_pass? | time? | for a table, the last pass that had work or, if later, the last sign of life of `replicate`; for a \
 schema, that sign
 rows? | bigint? | number of rows in the table after that pass

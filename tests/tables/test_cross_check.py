@@ -80,3 +80,19 @@ def test_held_and_left_out_rows_and_a_new_column_raise_no_alarm(hosts):
         for site in hosts
     ]
     assert all(each.is_comparable(sums[1][folder]) for folder, each in sums[0].items()) and len(sums[0]) == 4
+
+
+@pytest.mark.exhaustive
+def test_one_damaged_value_in_a_million_rows_is_reported_by_the_call_that_reads_it(hosts):
+    """An append reads only its own file. An update of a table without a feed compares all rows."""
+    eu, us = hosts
+    eu["t"].create("SELECT id, md5(string(id)) AS v FROM range(0, 1000000, 1, 8)", WITHOUT_FEED), eu.replicate(), us.replicate()
+    eu["t"].alter_file("v", "damaged", compression="zstd")
+    eu["t"].sql("INSERT INTO $t VALUES (-1, 'new')")
+    assert (eu.replicate(), us.replicate()) == ({"t": {"rows_sent": 1}}, {"t": {"rows_written": 1}})
+    assert eu.problems == us.problems == {}
+    eu["t"].sql("UPDATE $t SET v = 'newer' WHERE id = -1")
+    assert eu.replicate() == {"t": {"rows_sent": 1}} and "1 row stored with other values" in eu.problems["t"]
+    assert us.replicate() == {"t": {"rows_written": 1}} and differing(us) == {"t"}
+    assert eu.replicate() == {} and differing(eu) == {"t"} and arrivals(eu)["t", "us"]
+    assert us["t"].spark.table(us["t"].name).where("v = 'damaged'").isEmpty()

@@ -6,10 +6,12 @@ import pytest
 
 from tests.support.failures import Snapshot, arrivals, misdate_last_commit, rejoin
 from tests.support.schemas import assert_equal_without_problems, schemas, settle
+from tests.support.selection import only
 from tests.support.table_sync import FEED
 
 pytestmark = pytest.mark.data_loss
 
+YEAR = timedelta(days=365)
 KEYED = FEED | {"pfspark.key": "id"}
 
 
@@ -169,7 +171,7 @@ def test_verification_waits_for_the_deletions_that_a_pruned_change_set_relies_on
         assert len(us["t"].rows()) == 5 and not any(arrivals(us).values()) and us.failed_check() == ""
 
 
-@pytest.mark.parametrize("lead", [timedelta(days=365), pytest.param(timedelta(seconds=40), marks=pytest.mark.exhaustive)])
+@pytest.mark.parametrize("lead", only(YEAR, among=[YEAR, timedelta(seconds=40)]))
 @pytest.mark.integration
 def test_commit_under_a_wrong_clock_decides_no_later_conflict(pair, lead):
     a, b = pair
