@@ -98,7 +98,9 @@ def without_withdrawn(records: DataFrame, *, withdrawn: DataFrame, versions: Dat
         "is_affected", F.exists(row_versions.heads(), lambda each: F.size(ranges_with(each)) > 0)
     )
     capped = F.transform(F.coalesce("seen", row_versions.all_known()), before_own_fork)
-    affected = marked.where("is_affected").withColumn("seen", capped)
+    # Within a lambda function, Spark would resolve `winner` to the alias that replaces it below.
+    has_own_winner = F.exists(ranges_with(F.col("winner")), lambda each: each["is_own"])
+    affected = marked.where("is_affected").withColumns({"seen": capped, "has_own_winner": has_own_winner})
     known = versions.join(affected.select("key", "seen", F.struct("winner.origin", "winner.cn").alias("number")), "key")
     had = known.where(predecessors.covers(F.col("seen"), F.struct("origin", "cn"))).select(*versions.columns)
     former = row_versions.winners(had).select("key", F.col("winner.hash").alias("former"))
@@ -106,8 +108,8 @@ def without_withdrawn(records: DataFrame, *, withdrawn: DataFrame, versions: Dat
     follows_winner = F.coalesce(F.array_contains("predecessors", F.col("number")), F.lit(False))
     staying = known.groupBy("key").agg(F.bool_or(follows_winner).alias("is_superseded"))
 
-    is_own = F.exists(ranges_with(F.col("winner")), lambda each: each["is_own"])
-    is_unsent, is_deletion = is_own & ~F.col("is_superseded").eqNullSafe(True), F.isnull("winner.hash")
+    is_own, is_deletion = F.col("has_own_winner"), F.isnull("winner.hash")
+    is_unsent = is_own & ~F.col("is_superseded").eqNullSafe(True)
     unedited = F.coalesce("former", F.lit(_UNKNOWN_HASH)) if has_key else F.when(is_deletion, row_instances.hash_in_key())
     # Without a key, the other branch can have the same row as another instance, which must then go too.
     is_orphan = (F.isnull("is_superseded") | (is_own & F.lit(not has_key))) & F.expr("hash is not null and waits_for is null")
