@@ -229,7 +229,8 @@ class Runner:
 
     def has_peer_with_folders(self, org: str) -> bool:
         """Return whether a readable peer has ever had a folder."""
-        return any(each.snapshot and not each.snapshot.is_unwritten("hierarchy") for each in self._peers(self.last_head(), org))
+        head = self.last_head()
+        return any(exchange.has_folders(head, each) for each in self._peers(head, org))
 
     def unreachable_stores(self, org: str) -> list[str]:
         """Return the stores of the hosts that cannot be read, or whose messages are refused."""

@@ -216,6 +216,25 @@ def peer_work(head: Head, peers: Iterable[Peer]) -> PeerWork:
     return PeerWork(unread, frozenset(waiting))
 
 
+def has_folders(head: Head, peer: Peer) -> bool:
+    """Return whether a peer has ever had a folder of its organization. One that fails after its ledger was read may have.
+
+    The version of its table cannot tell, because maintenance and other organizations advance that too.
+    """
+    snapshot, evaluator = peer.snapshot, head.state.evaluator
+    if snapshot is None or snapshot.is_unwritten("hierarchy"):
+        return False
+
+    def read() -> bool:
+        return not evaluator.run(snapshot.relation("hierarchy", ["org"], where={"org": peer.org}).node).is_empty
+
+    try:
+        return read_peer(head.snapshot.tables, peer, read)
+    except PeerError as error:
+        logger.info("Assuming that host %s has folders, because they cannot be read: %s", peer.host, error)
+        return True
+
+
 def cursors_after(head: Head, incoming: Incoming, sent: Relation, round_times: Mapping[str, datetime]) -> cursors.Cursors:
     """Return the ledger's `cursors` for the round that pulled `incoming` and `sent` its own messages."""
     entries, state = head.snapshot.row.cursors, head.state
