@@ -135,7 +135,8 @@ def _table_keys(facts: TableFacts, lacking: Sequence[datetime], verified: Verifi
         (verified.checksum, verified.at) if verified and verified.checksum else (facts.checksum, facts.verified_at)
     )
     since = min(filter(None, (facts.behind_since, *lacking)), default=None)
-    lag_s = max(0, int((datetime.now(UTC) - since).total_seconds())) if since else 0
+    # Zero stands for no lag, so a change that has only just become known counts as one second.
+    lag_s = max(1, int((datetime.now(UTC) - since).total_seconds())) if since else 0
     return {
         "last_pass": facts.passed_at and format_time(facts.passed_at),
         "rows": facts.rows,
