@@ -155,7 +155,7 @@ class Options(ConfigModel):
     backfill_timeouts_remote: Timeouts = Field(description="Backfill timeouts when all sources are in other sites (R91)")
     delete_pending_timeout: Wait = Field(description="Initial backfill timeout when a delete-pending replica has the changes")
     catch_up: Literal["after_timeout", "at_once"] = Field(
-        description="When a new or restored replica requests the changes that the answers to its status request reveal"
+        description="When a replica requests the changes that it lacks because it is new or restored, or a host is unreachable"
     )
     responders_list_change: Responders = Field(
         description="Stores that must answer a status request after a replica list change or first start (R130, R131)"

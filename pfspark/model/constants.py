@@ -45,6 +45,8 @@ class Flag(StrEnum):
     """Marks a status in which an active replica's current incarnation confirms having a delete-pending replica's changes."""
     COPY = "copy"
     """Marks a duplicate delivery, created by the transport rather than the sender. Applies to any message type."""
+    READ = "read"
+    """Marks a status that the recipient's host has read from the sender's lake, because a third host is unreachable."""
 
 
 class Entry(StrEnum):

@@ -8,7 +8,7 @@ from pyspark.sql import Column, DataFrame, Window
 from pyspark.sql import functions as F
 
 from pfspark import cnset
-from pfspark.model.constants import HIERARCHY, MAX_DURATION_S, Flag, MessageType, Reason
+from pfspark.model.constants import HIERARCHY, MAX_DURATION_S, Entry, Flag, MessageType, Reason
 from pfspark.model.keys import REPLICA_KEY, STORE_KEY
 from pfspark.model.table import RANGE, STATUS_RANGE
 from pfspark.spark.graph.dag import rule
@@ -137,7 +137,6 @@ def address(
     carried_order = F.transform("carries", lambda each: F.struct(cnset.order_of(each["origin"]), each["cn_min"]))
     order = Window.partitionBy(*REPLICA_KEY, "type").orderBy("peers", carried_order, "asks", "flags")
     sequence = F.row_number().over(order).cast("string")
-    time = F.format_string("%018d", F.unix_micros("at"))
     disconnected = conditions.where("cut").select(*STORE_KEY, F.lit(str(Reason.CUT_OFF)).alias("lost"))
 
     def recipient(peer: Column) -> Column:
@@ -152,7 +151,7 @@ def address(
         .join(limits.select(*REPLICA_KEY, "priority"), list(REPLICA_KEY), "left")
         .select(
             "org",
-            F.concat_ws("/", time, "sender", "type", "folder", sequence).alias("message_id"),
+            _message_id(sequence).alias("message_id"),
             "type",
             "store",
             "sender",
@@ -167,6 +166,37 @@ def address(
             F.coalesce("priority", F.lit("normal")).alias("priority"),
             "at",
         )
+    )
+
+
+def _message_id(last_part: Column) -> Column:
+    time = F.format_string("%018d", F.unix_micros("at"))
+    return F.concat_ws("/", time, "sender", "type", "folder", last_part)
+
+
+@rule("messages")
+def read_status(recipients: DataFrame, *, offered: DataFrame, replicas: DataFrame, clocks: DataFrame) -> DataFrame:
+    """Return a status message (0x10) from each replica of another host to its `recipients`, with the `offered` ranges.
+
+    That host has not sent it, so its flag takes the place of the sequence number in the ID.
+    """
+    flag = F.lit(str(Flag.READ))
+    entry = F.struct(F.col("sender").alias("about"), F.lit(str(Entry.REPORTED)).alias("entry"), "origin", "cn_min", "cn_max")
+    by_sender = senders(offered, replicas=replicas).groupBy(*REPLICA_KEY, "sender")
+    statuses = by_sender.agg(F.array_sort(F.collect_list(entry)).alias("status"))
+    flagged = with_recipients(statuses.select(*REPLICA_KEY, F.array(flag).alias("flags")), recipients=recipients)
+
+    def recipient(peer: Column) -> Column:
+        return F.struct(peer.alias("store"), F.col("at").alias("due"), F.lit(None).cast("string").alias("lost"))
+
+    return (
+        as_drafts(flagged, type=MessageType.STATUS)
+        .join(statuses, list(REPLICA_KEY))
+        .join(clocks.select("org", F.col("now").alias("at")), "org")
+        .withColumns(
+            {"message_id": _message_id(flag), "recipients": F.transform("peers", recipient), "priority": F.lit("normal")}
+        )
+        .drop("peers")
     )
 
 

@@ -8,7 +8,7 @@ from pyspark.sql import Column, DataFrame
 from pyspark.sql import functions as F
 
 from pfspark import cnset
-from pfspark.model.constants import LIVE, BackfillStep, Listing, ReplicaStatus
+from pfspark.model.constants import LIVE, BackfillStep, Entry, Flag, Listing, ReplicaStatus
 from pfspark.model.keys import REPLICA_KEY, REPLICA_ORIGIN_KEY, REPLICA_RANGE_KEY
 from pfspark.rules.suspension import is_suspended_content
 from pfspark.rules.timeouts import TIMEOUTS, timeout
@@ -176,22 +176,56 @@ def answering_peers(
 
     `inquiries` are the open status requests before this round, and `current` the messages that it has accepted.
     """
-    senders = current.select("org", F.col("recipient").alias("store"), "folder", F.col("store").alias("peer"))
     active = replicas.where(F.col("standing") == ReplicaStatus.ACTIVE).select(*REPLICA_KEY)
     return (
         inquiries.select(*REPLICA_KEY, "peer")
         .join(clock.where("catch_up = 'at_once'").select("org"), "org", "left_semi")
-        .join(senders, [*REPLICA_KEY, "peer"], "left_semi")
+        .join(_senders(current), [*REPLICA_KEY, "peer"], "left_semi")
         .join(active, list(REPLICA_KEY), "left_semi")
         .join(gaps.select(*REPLICA_KEY), list(REPLICA_KEY), "left_semi")
     )
 
 
-@rule("timed_gaps", needs=("gaps", "peers"))
-def due_early(gaps: DataFrame, *, peers: DataFrame) -> DataFrame:
-    """Return the gaps that still wait for their first request, at the replicas that have `answering_peers`."""
-    waiting = gaps.where((F.col("attempt") == 0) & (F.col("due") > F.col("now")))
-    return waiting.join(peers.select(*REPLICA_KEY), list(REPLICA_KEY), "left_semi")
+@rule("keys", adds="peer string", needs=("gaps", "current"))
+def read_peers(gaps: DataFrame, *, current: DataFrame) -> DataFrame:
+    """Return the peers that a replica with `gaps` asks at once, because their status was read when a host was unreachable.
+
+    The changes that this host has sent are no longer on their way.
+    """
+    read = current.where(F.array_contains("flags", str(Flag.READ)))
+    return _senders(read).join(gaps.select(*REPLICA_KEY), list(REPLICA_KEY), "left_semi")
+
+
+def _senders(messages: DataFrame) -> DataFrame:
+    return messages.select("org", F.col("recipient").alias("store"), "folder", F.col("store").alias("peer"))
+
+
+@rule("timed_gaps", drives=("answering", "read"))
+def due_early(gaps: DataFrame, *, answering: DataFrame, read: DataFrame) -> DataFrame:
+    """Return the gaps that are requested before they are due, at the replicas that have `answering_peers` or `read_peers`.
+
+    After an answer, these are the gaps that wait for their first request. In an outage, the others are included, because their
+    request may have gone to the unreachable host.
+    """
+    replicas = (
+        answering.select(*REPLICA_KEY, F.lit(False).alias("is_outage"))
+        .unionByName(read.select(*REPLICA_KEY, F.lit(True).alias("is_outage")))
+        .groupBy(*REPLICA_KEY)
+        .agg(F.max("is_outage").alias("is_outage"))
+    )
+    return gaps.join(replicas, list(REPLICA_KEY)).where("due > now and (attempt = 0 or is_outage)").drop("is_outage")
+
+
+@rule(drives=("peers",), amends="source_ranges")
+def preferring(source_ranges: DataFrame, *, peers: DataFrame) -> DataFrame:
+    """Leave each range that some `peers` can supply to them, because a better-ranked source may be unreachable."""
+    by_peer = [*REPLICA_KEY, "peer"]
+    preferred, others = (source_ranges.join(peers, by_peer, how) for how in ("left_semi", "left_anti"))
+    reported, empty = (preferred.where(F.col("entry") == each) for each in (Entry.REPORTED, Entry.EMPTY))
+    offered = cnset.subtract(reported, empty, (*REPLICA_ORIGIN_KEY, "peer")).drop("peer")
+    keys = [name for name in source_ranges.columns if name not in ("cn_min", "cn_max")]
+    taken = others.select(*keys).distinct().join(offered, list(REPLICA_ORIGIN_KEY))
+    return preferred.unionByName(cnset.subtract(others, taken, keys)).select(*source_ranges.columns)
 
 
 @rule("source_ranges", needs=("source_ranges", "peers"), inline=True)

@@ -85,6 +85,14 @@ def receiving_replicas(replicas: DataFrame, announced: DataFrame, *, local: Data
     return replicas.where(F.col("standing").isin(*LIVE)).select(*REPLICA_KEY).unionByName(added).distinct()
 
 
+@rule("recipients", needs=("offered", "receivers"))
+def lacking_recipients(offered: DataFrame, *, receivers: DataFrame, held: DataFrame) -> DataFrame:
+    """Return each replica of another host with the `receivers` (`peer`) that lack some of the ranges that it has `offered`."""
+    pairs = offered.join(receivers.select(*FOLDER_KEY, F.col("store").alias("peer")), list(FOLDER_KEY))
+    at_peers = held.withColumnRenamed("store", "peer").join(offered.select(*REPLICA_KEY).distinct(), list(FOLDER_KEY))
+    return cnset.subtract(pairs, at_peers, (*REPLICA_ORIGIN_KEY, "peer")).select(*REPLICA_KEY, "peer").distinct()
+
+
 @rule("ranges")
 def at_replicas(ranges: DataFrame, *, replicas: DataFrame) -> DataFrame:
     """Return the ranges of the hierarchy and of the given replicas. A host copies no content of any other folder."""

@@ -197,7 +197,7 @@ def test_commands_create_hosts_from_one_file(tmp_path):
 
 @pytest.mark.parametrize("org", ["main", "a:b/c", "paris"])
 def test_peer_records_survive_the_ledger_encoding(org):
-    record = cursors.PeerRecord(cursors.Cursor("a1", 7, "b2"), 1, 2, 3, 4, 5, "c3", 6)
+    record = cursors.PeerRecord(cursors.Cursor("a1", 7, "b2"), 1, 2, 3, 4, 5, "c3", 6, outages=frozenset({"a,1,2", "b,0,3"}))
     entries = cursors.with_peer_record({"edits": 9, cursors.key(cursors.LIFE_FLOOR, org): 2}, org, "paris", record)
     entries = cursors.with_peer_record(entries, "other", "paris", cursors.PeerRecord(sent=8))
     assert cursors.peer_record(entries, org, "paris") == record

@@ -18,7 +18,7 @@ from pfspark.replication.head import Head
 from pfspark.replication.hosts import pull_size, rejoining
 from pfspark.replication.hosts.access import PeerError, PostponedError, read_peer, unfinished_read
 from pfspark.replication.hosts.peer_state import committed_state
-from pfspark.replication.hosts.peers import Peer, PeerReader, postponed, unreachable
+from pfspark.replication.hosts.peers import Peer, PeerReader, postponed, unreachable, with_outages
 from pfspark.replication.hosts.pull import MESSAGES, Pulled, Puller
 from pfspark.replication.hosts.verification import CNSET_TABLES, require_intact
 from pfspark.replication.scheduling import PeerWork
@@ -116,9 +116,12 @@ class Exchange:
         self._skipped = {key: each.error for key, each in self._failures.items() if time.monotonic() < each.retry_at}
         if self._is_continuous:
             self._skipped |= {(each.org, each.host): error for each in all_peers if (error := unfinished_read(each))}
-        peers = [each for org in sorted(runnable) for each in self._peers_of(org, all_peers)]
+        peers: list[Peer] = []
+        for org in sorted(runnable):
+            of_org = self._peers_of(org, all_peers)
+            peers += with_outages(of_org) if head.policies[org].policy.catch_up == "at_once" else of_org
         for peer in peers:
-            if not (peer.has_unread and (peer.org, peer.host) in self._failures):  # only a pull can show that it has recovered
+            if not (peer.needs_pull and (peer.org, peer.host) in self._failures):  # only a pull can show that it has recovered
                 self._report(peer)
         self._is_large_pull = partial(pull_size.is_large, peers, runnable)
         return peers
@@ -179,7 +182,7 @@ class Exchange:
         incoming, local = Incoming(), head.snapshot.tables
         for org in sorted(round_times.keys() & head.hosts.keys()):
             puller = partial(Puller, head.snapshot, org=org, hosts=head.hosts[org], now=round_times[org], dry_run=dry_run)
-            unread = [peer for peer in self._peers_of(org, peers) if peer.has_unread]
+            unread = [peer for peer in self._peers_of(org, peers) if peer.needs_pull]
             offers = [offer for peer in unread if (offer := self._read(local, peer, partial(puller(state.copy()).offer, peer)))]
             for offer in offers:
                 sources = [peer for peer in self._peers_of(org, peers) if peer.error is None and peer.host != offer.peer.host]
@@ -207,7 +210,7 @@ def peer_work(head: Head, peers: Iterable[Peer]) -> PeerWork:
     unread: dict[str, datetime] = {}
     waiting = set()
     for peer in peers:
-        if peer.has_unread or peer.is_ahead or peer.needs_confirmation:
+        if peer.needs_pull or peer.is_ahead or peer.needs_confirmation:
             # A lake that was idle for days should not date new mail days before it was sent. No rule depends on this time.
             sent_at = min(cursors.from_micros(peer.their_record.sent_at), datetime.now(UTC))
             unread[peer.org] = max(sent_at, unread.get(peer.org, MIN_TIME), head.time_of(peer.org))
@@ -248,6 +251,8 @@ def cursors_after(head: Head, incoming: Incoming, sent: Relation, round_times: M
             record = replace(
                 record, cursor=peer.position, read_at=cursors.to_micros(peer.snapshot.row.ended), echo=peer.their_record.sent_at
             )
+        if peer.has_new_outage:  # a peer whose pull has failed has none
+            record = replace(record, outages=peer.outages)
         if {"org": peer.org, "host": peer.host} in addressed:
             record = replace(record, sent=head.snapshot.row.round + 1, sent_at=cursors.to_micros(round_times[peer.org]))
         entries = cursors.with_peer_record(entries, peer.org, peer.host, record)

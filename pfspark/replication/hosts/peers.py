@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import TYPE_CHECKING, Any
@@ -47,6 +47,7 @@ class Peer(WithAliases):
         knows_another_lake: Whether the peer has read another lake under this host's name.
         is_retired: Whether all its stores are retired. Its messages are still pulled, but nothing waits for it or relies on it.
         is_postponed: Whether it counts as unreachable only because a continuous run does not wait for it.
+        outages: A mark for each unreachable host of which the peer may have changes that this lake lacks. See `with_outages`.
     """
 
     org: str
@@ -64,6 +65,7 @@ class Peer(WithAliases):
     is_retired: bool = False
     is_postponed: bool = False
     profile: str | None = None
+    outages: frozenset[str] = frozenset()
 
     @property
     def has_copies(self) -> bool:
@@ -100,6 +102,16 @@ class Peer(WithAliases):
         """Whether the peer has committed something that the next round must pull."""
         is_resuming = self.unread_after != self.last_read_round
         return self.error is None and (self.their_record.sent > self.unread_after or is_resuming or self.withdrawn > 0)
+
+    @property
+    def has_new_outage(self) -> bool:
+        """Whether the next round must read which changes the peer holds, because their origin can no longer send them."""
+        return not self.outages <= self.record.outages
+
+    @property
+    def needs_pull(self) -> bool:
+        """Whether the next round must read the peer's tables."""
+        return self.has_unread or self.has_new_outage
 
     @property
     def acknowledged(self) -> int:
@@ -277,6 +289,24 @@ def _superseded(peer: str, local: str) -> str:
         "this lake, and transfer the items that only it has with `pfspark export` and `pfspark import`. If the other lake is "
         f"lost, make this one the `lake` of {local} at {peer}, and run a round there."
     )
+
+
+def with_outages(peers: Sequence[Peer]) -> list[Peer]:
+    """Return the peers of one organization with their `outages`, which only the ledgers determine.
+
+    A mark says how far this lake and the peer have read an unreachable host. It therefore stays the same however long the outage
+    lasts, unless the peer can still read that host and pulls more from it.
+    """
+    absent = [each for each in peers if each.snapshot is None and not each.is_postponed]
+
+    def marks(peer: Peer) -> Iterator[str]:
+        if peer.snapshot is not None and peer.has_copies and not peer.is_ahead:
+            for each in absent:
+                theirs = cursors.peer_record(peer.snapshot.row.cursors, each.org, each.host)
+                if theirs.echo or each.record.echo:  # a host that has yet to start has sent nothing
+                    yield f"{each.host},{each.last_read_round},{theirs.echo}"
+
+    return [replace(each, outages=frozenset(marks(each))) for each in peers]
 
 
 def postponed(peer: Peer) -> Peer:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import datetime
 from functools import partial
 
@@ -25,14 +25,15 @@ from pfspark.model import blocks
 from pfspark.model.constants import MAX_TIME, Entry, Flag, MessageType, Reason
 from pfspark.model.keys import MESSAGE_KEY
 from pfspark.replication.hosts.access import PeerError, is_local_failure, read_peer
+from pfspark.replication.hosts.peer_state import committed_state
 from pfspark.replication.hosts.peers import Peer
 from pfspark.replication.hosts.polling import READ_ERRORS, REMEDY, sealed_rounds
 from pfspark.replication.hosts.topology import Hosts
-from pfspark.replication.hosts.verification import Rounds, Verified, intact_rows, rounds_of
+from pfspark.replication.hosts.verification import CNSET_TABLES, Rounds, Verified, intact_rows, require_intact, rounds_of
 from pfspark.replication.recovery import store_keys
-from pfspark.replication.state import SCHEMAS, ReplicationState, times
+from pfspark.replication.state import SCHEMAS, ReplicationState, organizations, times
 from pfspark.replication.tree_rebuild import of_hierarchy
-from pfspark.rules import receiving, sending, transfer, transitions
+from pfspark.rules import addressing, receiving, sending, status, transfer, transitions
 from pfspark.rules import state as state_rules
 from pfspark.rules.blocks import large_bodies
 from pfspark.rules.dataframe_ops import BY_RANGES, in_ranges, materialized, union_all
@@ -42,7 +43,7 @@ from pfspark.spark.execution.evaluator import EAGER_ROWS, PUSHED_KEYS, Evaluator
 from pfspark.spark.graph.dag import rule
 from pfspark.spark.graph.pushdown import narrowed
 from pfspark.spark.jobs.watchdog import report_progress
-from pfspark.storage.failures import as_damage_error, is_inaccessible
+from pfspark.storage.failures import as_damage_error, is_inaccessible, short_cause
 from pfspark.storage.rounds import cursors
 from pfspark.storage.rounds.ledger import LEDGER
 from pfspark.storage.snapshot import Snapshot
@@ -63,7 +64,7 @@ class Offer:
     Attributes:
         peer: The peer.
         snapshot: The round up to which the messages were read.
-        messages: The messages to local stores, with the peer's round numbers and times.
+        messages: The messages to local stores, with the peer's round numbers and times, and any statuses that were read.
         replies: Those of them that answer a delete-pending replica.
         wanted: The ranges that the messages carry and that the recipients have not applied.
         announced: The hierarchy changes in these ranges.
@@ -98,7 +99,7 @@ class Puller:
         self._local = store_keys({org: hosts.stores_of(hosts.local)}).node
 
     def offer(self, peer: Peer) -> Offer:
-        """Read a peer's unread messages. Raises one of `READ_ERRORS` if either lake fails."""
+        """Read a peer's unread messages and, in an outage, its status. Raises one of `READ_ERRORS` if either lake fails."""
         assert peer.snapshot is not None
         peer_stores = store_keys({self._org: self._hosts.stores_of(peer.host)}).node
         unread = self._unread_messages(peer)
@@ -113,7 +114,34 @@ class Puller:
         )
         hierarchy = results.pop("hierarchy")
         announced = self._evaluator.run_or_plan(in_ranges(self._offered_changes(peer, hierarchy).rows.node, hierarchy.node))
-        return Offer(peer, peer.snapshot, announced=self._evaluator.run(announced.node), **results)
+        offer = Offer(peer, peer.snapshot, announced=self._evaluator.run(announced.node), **results)
+        # A backfill of the hierarchy can add replicas, which an earlier status has not covered.
+        if peer.has_new_outage or (peer.outages and not offer.announced.is_empty and self._has_responses(offer)):
+            statuses = self._read_statuses(offer, held=union_all(applied, offer.wanted.node))
+            read = transfer.addressed_to_local(statuses.node, local=self._local, hosted=peer_stores)
+            return replace(offer, messages=self._evaluator.run(union_all(offer.messages.node, read)))
+        return offer
+
+    def _read_statuses(self, offer: Offer, held: DataFrame) -> Relation:
+        """Return a status from each of the peer's replicas that has changes which are not `held` here.
+
+        A status request would reveal the same, but only after the peer's next round. Until then, this host would show no gap.
+        """
+        source, local = offer.snapshot, self._state
+        receivers = transfer.receiving_replicas(local.node("replicas"), offer.announced.node, local=self._local)
+        try:
+            require_intact(self._evaluator, source, CNSET_TABLES)
+            state = committed_state(source, local.materializer).restricted(organizations([self._org]))
+            return self._evaluator.run(statuses_of(state, receivers=receivers, held=held, clocks=self._clocks))
+        except READ_ERRORS as error:
+            if is_local_failure(error, self._snapshot.tables, source.tables) or is_inaccessible(error):
+                raise
+            source.tables.last_round()  # fails if a file is missing only because the whole lake is
+            logger.warning(
+                "Cannot find out which changes of an unreachable host are at host %s: %s. They are backfilled after its next "
+                "status message.", offer.peer.host, short_cause(error),
+            )  # fmt: skip
+            return Relation.empty(MESSAGES)
 
     def copy_offer(self, offer: Offer, offers: Sequence[Offer], sources: Sequence[Peer]) -> Pulled:
         """Copy and verify what an offer carries. Raises one of `READ_ERRORS` if either lake fails.
@@ -344,6 +372,18 @@ class Puller:
         ledger = Relation.of((row.to_dict() for row in sealed_rounds(offer.snapshot, rounds)), schema_of(LEDGER))
         echo_key = cursors.key("echo", self._org, self._hosts.local)
         return transfer.stale_replies(replies.node, ledger=ledger.node, echo_key=echo_key, replicas=self._state.node("replicas"))
+
+
+def statuses_of(peer: ReplicationState, *, receivers: DataFrame, held: DataFrame, clocks: DataFrame) -> DataFrame:
+    """Return the messages that tell the local `receivers` what a peer's replicas can supply, if they lack any of it."""
+    replicas = status.live_replicas(peer.node("replicas"))
+    own = materialized(state_rules.own_rows(peer.node("state"), replicas=replicas))
+    applied, empty, sent = (state_rules.ranges_of(own, entry=each) for each in (Entry.APPLIED, Entry.EMPTY, Entry.SENT))
+    unsent = sending.unadvertised(sending.pending(applied, sent=sent, returned=sent, replicas=replicas), replicas=replicas)
+    # An empty range is left out: without the relayed status of the others, it would be settled although they have its content.
+    offered = materialized(state_rules.advertised(state_rules.contents(applied, empty=empty), unadvertised=unsent))
+    recipients = transfer.lacking_recipients(offered, receivers=receivers, held=held)
+    return addressing.read_status(recipients, offered=offered, replicas=replicas, clocks=clocks)
 
 
 @rule(like="known", needs=("offered", "ranges"))

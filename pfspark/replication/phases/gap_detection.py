@@ -36,20 +36,22 @@ def request_backfill(
 ) -> Gaps:
     """Enter new gaps in the backfill array, and request each due gap from its best source.
 
-    If the policy says so, a replica whose status request is answered requests its gaps before they are due.
+    If the policy says so, a replica whose status request is answered requests its gaps before they are due. So does one for which
+    the status of a peer was read, because another host is unreachable.
     """
     detected, timed_gaps = detect_gaps(dirty_state.coverage, replicas=edits.replicas, clock=clock)
     answering = backfill.answering_peers(
         timed_gaps, inquiries=tasks.inquiries, current=inbox.current, replicas=edits.replicas, clock=clock
     )
+    read = backfill.read_peers(timed_gaps, current=inbox.current)
     choose = partial(
         choose_sources, gaps=timed_gaps, contacts=delivery.contacts, stores=inputs.stores, links=inputs.links, clock=clock
     )
     chosen = union_all(
-        choose(backfill.due_now(timed_gaps), source_ranges=dirty_state.source_ranges),
+        choose(backfill.due_now(timed_gaps), source_ranges=backfill.preferring(dirty_state.source_ranges, peers=read)),
         choose(
-            backfill.due_early(timed_gaps, peers=answering),
-            source_ranges=backfill.reported_by(dirty_state.source_ranges, peers=answering),
+            backfill.due_early(timed_gaps, answering=answering, read=read),
+            source_ranges=backfill.reported_by(dirty_state.source_ranges, peers=union_all(answering, read)),
         ),
     )
     requests = backfill.with_retry_time(backfill.unless_suspended(chosen, lists=dirty_state.lists, clock=clock), clock=clock)

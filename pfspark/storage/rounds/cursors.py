@@ -45,6 +45,7 @@ class PeerRecord:
         abandoned_round: The round of that cursor.
         refused_lake: The lake at the peer's location, if it was refused because `cursor` belongs to another one.
         is_gone: Whether the peer is retired and could not be read.
+        outages: The `Peer.outages` for which this lake has last read which changes the peer holds.
     """
 
     cursor: Cursor | None = None
@@ -59,6 +60,7 @@ class PeerRecord:
     abandoned_round: int = 0
     refused_lake: str = ""
     is_gone: bool = False
+    outages: frozenset[str] = frozenset()
 
 
 _NUMBERS = ("read_at", "echo", "sent", "sent_at", "acknowledged")
@@ -104,9 +106,10 @@ def peer_record(cursors: Cursors, org: str, host: str) -> PeerRecord:
     abandoned, resume_after = entries.get("resume_after", ("", 0))
     numbers = {name: entries[name][1] for name in _NUMBERS if name in entries}
     abandoned_lake, abandoned_round = entries.get("abandoned_in", ("", 0))
+    outages = frozenset(entries["outages"][0].split("/") if "outages" in entries else ())
     return PeerRecord(
         cursor, abandoned=abandoned, resume_after=resume_after, abandoned_lake=abandoned_lake, abandoned_round=abandoned_round,
-        refused_lake=entries.get("refused", ("", 0))[0], is_gone="gone" in entries, **numbers,
+        refused_lake=entries.get("refused", ("", 0))[0], is_gone="gone" in entries, outages=outages, **numbers,
     )  # fmt: skip
 
 
@@ -124,6 +127,8 @@ def with_peer_record(cursors: Cursors, org: str, host: str, record: PeerRecord) 
         entries[key("refused", org, host, record.refused_lake)] = 1
     if record.is_gone:
         entries[key("gone", org, host)] = 1
+    if record.outages:
+        entries[key("outages", org, host, "/".join(sorted(record.outages)))] = 1
     return entries
 
 
