@@ -80,8 +80,9 @@ def test_what_the_own_write_has_altered_is_never_sent(copies, key, monkeypatch):
     with pytest.raises(Killed):
         b.sync(full=True, progress=at_write(kill, after=True))
     assert b.rows() == [(1, None, 11), (2, None, 20)]
-    assert b.send(full=True).keys() == {"unkept"} and "2 rows stored with other values" in b.notices[-1]
-    assert (a.sync(), a.rows()) == ({"known": 2}, [(1, "", 11), (2, "", 20)])
+    assert b.send(full=True).keys() == {"unkept"} and "2 rows stored with other values" in b.notices[-2]
+    assert (a.sync(), a.rows()) == ({"known": 2, "unkept": 1}, [(1, "", 11), (2, "", 20)])
+    assert "differs from the table of site A" in b.notices[-1] and "differs from the table of site B" in a.notices[0]
 
 
 @pytest.mark.integration
