@@ -17,6 +17,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
+from typing import NamedTuple
 
 from pyspark.sql import DataFrame
 from pyspark.sql import functions as F
@@ -26,17 +27,20 @@ from pfspark.content.stored_blocks import LISTS
 from pfspark.maintenance import retention
 from pfspark.maintenance.hosts.outbox import unpulled_bodies
 from pfspark.maintenance.retention import hashes_except
-from pfspark.model.constants import ReplicaStatus
+from pfspark.model.constants import BATCH_RETENTION, MAX_TIME, ReplicaStatus
 from pfspark.model.keys import FOLDER_KEY
 from pfspark.model.schemas import BASE_SUFFIX, PENDING_PURGES, TABLE_RECORDS
+from pfspark.model.units import MAX_AHEAD
 from pfspark.replication.head import Head
 from pfspark.replication.state_rebuild import pending_edits
 from pfspark.rules import blocks, purges
+from pfspark.rules.dataframe_ops import union_all
 from pfspark.spark.data.conversion import schema_of
 from pfspark.spark.data.relation import Relation
 from pfspark.spark.graph.dag import rule
 from pfspark.storage import content_batches
 from pfspark.storage.delta import table_creation
+from pfspark.storage.rounds import ledger_queries
 from pfspark.storage.rounds.ledger import LEDGER
 
 SECOND = timedelta(seconds=1)
@@ -47,6 +51,24 @@ RESUME_PERIOD = timedelta(days=30)
 
 class _DamagedListError(Exception):
     """A block list is damaged, so any block may be needed."""
+
+
+class _Aging(NamedTuple):
+    """The `batches` whose retention is over by the system time, and whether a wrong clock hides the age of others."""
+
+    batches: DataFrame
+    is_incomplete: bool
+
+
+def _aging(head: Head) -> _Aging:
+    """Find the last round that is old enough. All earlier ones are too, even if a wrong clock has dated them."""
+    snapshot, now = head.snapshot, datetime.now(UTC)
+    recent, last = ledger_queries.ended_after(snapshot.tables, now - BATCH_RETENTION), snapshot.row.round
+    while last in recent:
+        last -= 1
+    aged = Relation.of([{"aged_round": last}], "aged_round bigint")
+    batches = retention.aged_batches(snapshot.relation("changes", cache=True).node, aged=aged.node)
+    return _Aging(batches, any(round > last and ended > now + MAX_AHEAD for round, ended in recent.items()))
 
 
 def needed_bodies(head: Head, now: datetime) -> tuple[DataFrame, ...]:
@@ -69,7 +91,7 @@ def needed_bodies(head: Head, now: datetime) -> tuple[DataFrame, ...]:
     messages = (latest.relation("messages", cache=True) if head.hosts else Relation.empty(schema_of("messages"))).node
     applied = retention.dated_when_applied(changes, refused=retention.refused_ranges(messages), messages=messages)
     return (
-        retention.retained(applied, policies=policies, folders=folders),
+        retention.retained(retention.without_items(applied, left_out=_aging(head).batches), policies=policies, folders=folders),
         retention.recoverable(edits, receipts=receipts, policies=policies, folders=folders),
         retention.in_use(changes, state_table=state.node("state"), replicas=replicas),
         pending_edits(edits, receipts=receipts),
@@ -93,19 +115,26 @@ def _base_bodies(records: DataFrame, *, changes: DataFrame, replicas: DataFrame)
 
 
 class Purge:
-    """One purge. Call `record`, then `rounds.fence_writers`, and then `complete` with its result."""
+    """One purge. Call `record`, then `rounds.fence_writers`, and then `complete` with its result.
+
+    Attributes:
+        covered: It removes the batches that were deleted before this time. None if it may leave some of them.
+    """
 
     def __init__(self, now: datetime, written_before: datetime, progress: Callable[[str], object]) -> None:
         """Retention is counted up to `now`. Only rows that were `written_before` a system time are deleted."""
         self._now, self._written_before, self._progress = now, written_before, progress
         self._recorded = Relation.empty(LOCATIONS)
+        self.covered: datetime | None = None
         self._unreferenced: dict[int, Relation] = {}
         """The hashes that no version needs, by the last committed round."""
 
     def record(self, head: Head) -> None:
         """Record the rows of `content` that are no longer needed, and take over those of an interrupted purge."""
+        aging, began = _aging(head), datetime.now(UTC)
+        self.covered = None if aging.is_incomplete else min(self._written_before, began - BATCH_RETENTION)
         if (expired := self._expired_at(head)) is not None:
-            _record(head, expired, self._written_before)
+            _record(head, expired, aging.batches, self._written_before)
             self._recorded = pending_purges(head.state.evaluator, head.snapshot)
 
     def complete(self, head: Head) -> int:
@@ -131,6 +160,7 @@ class Purge:
             return _expired(head, self._unreferenced[last_round], self._written_before)
         except _DamagedListError:
             self._progress("skipped the deletion of bodies: a block list is damaged, so run `pfspark audit --repair`")
+            self.covered = None
             return None
 
 
@@ -152,10 +182,17 @@ def _expired(head: Head, unreferenced: Relation, written_before: datetime) -> Re
     return evaluator.run(hashes_except(expired, others=(kept,)))
 
 
-def _record(head: Head, expired: Relation, written_before: datetime) -> None:
-    evaluator, snapshot = head.state.evaluator, head.snapshot
-    values = {"written_before": written_before, "after_round": snapshot.row.round, "now": datetime.now(UTC)}
-    content, request = content_of(snapshot).select(LOCATIONS), Relation.of([values], purges.REQUEST)
-    if not (records := evaluator.run(purges.new_purges(content.node, hashes=expired.node, request=request.node))).is_empty:
+def _record(head: Head, expired: Relation, aged_batches: DataFrame, written_before: datetime) -> None:
+    """Record the old rows of the `expired` bodies. A batch that a wrong clock has dated is as old as the round of its post."""
+    evaluator, snapshot, now = head.state.evaluator, head.snapshot, datetime.now(UTC)
+    content, values = content_of(snapshot).select(LOCATIONS).node, {"after_round": snapshot.row.round, "now": now}
+
+    def new_purges(rows: DataFrame, before: datetime) -> DataFrame:
+        request = Relation.of([values | {"written_before": before}], purges.REQUEST)
+        return purges.new_purges(rows, hashes=expired.node, request=request.node)
+
+    limit = Relation.of([{"future": now + MAX_AHEAD}], "future timestamp")
+    misdated = retention.misdated_rows(content, batches=aged_batches, limit=limit.node)
+    if not (records := evaluator.run(union_all(new_purges(content, written_before), new_purges(misdated, MAX_TIME)))).is_empty:
         table_creation.add_tables(snapshot.tables, [PENDING_PURGES])
         snapshot.tables.writer.append(PENDING_PURGES, evaluator.rows_to_append(records))

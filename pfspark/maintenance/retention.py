@@ -78,6 +78,30 @@ def retained(changes: DataFrame, *, policies: DataFrame, folders: DataFrame) -> 
     return _with_retention(dated.where("hash is not null"), policies, folders).where(is_kept).select("hash")
 
 
+@rule("org string, folder string, object string, hash string")
+def aged_batches(changes: DataFrame, *, aged: DataFrame) -> DataFrame:
+    """Return the versions of the batches that have not changed since the `aged_round`, the one row of `aged`.
+
+    The times of changes cannot tell this if an organization's clock is ahead, because that then stands still.
+    """
+    recent = changes.crossJoin(F.broadcast(aged)).where("round > aged_round").select(*OBJECT_KEY)
+    batches = changes.where(F.array_contains("properties.name", ROW_BATCH)).select(*OBJECT_KEY, "hash")
+    return batches.join(recent, list(OBJECT_KEY), "left_anti")
+
+
+@rule(needs=("changes", "left_out"), amends="changes")
+def without_items(changes: DataFrame, *, left_out: DataFrame) -> DataFrame:
+    """Return the changes of all items but those that are `left_out`."""
+    return changes.join(left_out.select(*OBJECT_KEY), list(OBJECT_KEY), "left_anti").select(*changes.columns)
+
+
+@rule("hash string, at timestamp")
+def misdated_rows(content: DataFrame, *, batches: DataFrame, limit: DataFrame) -> DataFrame:
+    """Return the rows of `content` that have one of some `batches`, and are dated after the one row of `limit`."""
+    ahead = content.crossJoin(F.broadcast(limit)).where("at > future")
+    return ahead.join(batches.select("hash"), "hash", "left_semi").select("hash", "at")
+
+
 @rule("hash string")
 def recoverable(edits: DataFrame, *, receipts: DataFrame, policies: DataFrame, folders: DataFrame) -> DataFrame:
     """Return the body hashes of the edits that a folder's deletion refused within its retention period, for `folder recover`."""

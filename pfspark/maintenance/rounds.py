@@ -60,11 +60,11 @@ def fence_writers(runner: Runner) -> Head:
 
 def run_maintenance_round(
     runner: Runner, work: Callable[[Head], tuple[T, Mapping[str, str]]], purpose: Purpose = Purpose.ROUNDS,
-    peers: Sequence[Peer] = (),
+    peers: Sequence[Peer] = (), entries: Mapping[str, int] | None = None,
 ) -> T:  # fmt: skip
     """Run `work` in a round of its own. It returns a result and the digest of each table that it rewrote.
 
-    The round also records how far some `peers` have read this lake.
+    The round also records how far some `peers` have read this lake, and further `entries` of its cursors.
     """
     started = datetime.now(UTC)
     with runner.exclusive(purpose) as (head, writer):
@@ -73,7 +73,7 @@ def run_maintenance_round(
         row, tables = head.snapshot.row, runner.tables
         # Advance these versions past compaction commits only, so that the next round still sees new user writes.
         user_versions = {name: tables.log.last_equivalent_version(name, row.versions[name]) for name in (*DIRECTORY, "edits")}
-        confirmed = with_acknowledgements(row.cursors, peers)
+        confirmed = {**with_acknowledgements(row.cursors, peers), **(entries or {})}
         maintained = LedgerRow(
             round=row.round + 1, kind=RoundKind.MAINTAINED, writer=writer.name, began=started, ended=datetime.now(UTC),
             versions={**row.versions, **tables.log.versions((*ROUND_TABLES, "content")), **user_versions},

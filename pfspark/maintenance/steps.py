@@ -17,7 +17,7 @@ from itertools import groupby
 from operator import attrgetter
 
 from pfspark.errors import LakeError
-from pfspark.maintenance import compaction, mapping_rows
+from pfspark.maintenance import compaction, evidence, mapping_rows
 from pfspark.maintenance.compaction import Compacted, Progress
 from pfspark.maintenance.hosts.acknowledgements import read_awaited_peers
 from pfspark.maintenance.purging import Purge
@@ -52,7 +52,8 @@ def maintain(runner: Runner, now: datetime | None, progress: Progress) -> dict[s
         purge.record(runner.head())
         head = fence_writers(runner)
         removed = Counter({"content": purge.complete(head)})
-        _purge_hidden_bodies(tables, begin)
+        is_rewritten = _purge_hidden_bodies(tables, begin)
+        proved = evidence.of_purge(purge.covered) if purge.covered and is_rewritten else {}
         removed += _remove_uncommitted(tables, head.snapshot, begin)
         if IMAP_MAPPING in (optional := table_creation.optional_tables(tables)):
             _shorten_mapping_history(tables)
@@ -61,13 +62,17 @@ def maintain(runner: Runner, now: datetime | None, progress: Progress) -> dict[s
         if head.snapshot.first_round > 1:  # a former backup, which no longer needs the versions that its `copied` row pins
             for name in USER_TABLES:
                 table_creation.reset_retention(tables, name)
-        _compact_files(tables, [*TABLES, *optional], compacted.rows, begin)
+        vacuum_began = datetime.now(UTC)
+        is_vacuumed = "content" in _compact_files(tables, [*TABLES, *optional], compacted.rows, begin)
+        proved |= evidence.of_vacuum(tables, vacuum_began) if is_vacuumed else evidence.of_catalog(tables)
+        proved[evidence.SKIPPED] = int(not (is_rewritten and is_vacuumed))
         cleanup.clean_logs(head.snapshot, optional)
         tables.files.remove_old_snapshots()
         scratch.sweep(tables, started - scratch.MAX_AGE)
         peers = read_awaited_peers(runner.exchange.reader, head)
         give_way()
-        return dict(removed + run_maintenance_round(runner, partial(_rewrite, compacted, progress), Purpose.REWRITE, peers))
+        rewrite = partial(_rewrite, compacted, progress)
+        return dict(removed + run_maintenance_round(runner, rewrite, Purpose.REWRITE, peers, proved))
 
 
 def set_history(runner: Runner, history: timedelta) -> None:
@@ -89,12 +94,17 @@ def _without_rounds(tables: Tables, name: str) -> Iterator[None]:
         yield
 
 
-def _purge_hidden_bodies(tables: Tables, begin: Progress) -> None:
-    """Remove deleted bodies from the files of `content` if it has deletion vectors, which a platform may enable by default."""
+def _purge_hidden_bodies(tables: Tables, begin: Progress) -> bool:
+    """Remove deleted bodies from the files of `content` if it has deletion vectors, which a platform may enable by default.
+
+    Return False if its catalog has refused that.
+    """
     if tables.log.properties("content").get("delta.enableDeletionVectors", "").lower() == "true":
         begin("purging deleted bodies")
         if not tables.compactor.purge_deleted_rows("content"):
             begin("skipped REORG of content: its catalog manages the table and must run it")
+            return False
+    return True
 
 
 def _remove_uncommitted(tables: Tables, snapshot: Snapshot, begin: Progress) -> Counter[str]:
@@ -128,13 +138,18 @@ def _compact_mapping(head: Head, begin: Progress) -> int:
         return 0
 
 
-def _compact_files(tables: Tables, names: Collection[str], to_rewrite: Collection[str], begin: Progress) -> None:
+def _compact_files(tables: Tables, names: Collection[str], to_rewrite: Collection[str], begin: Progress) -> set[str]:
+    """Compact and vacuum some tables, and return those for which no statement was skipped."""
+    completed = set()
     for name in names:
         begin(f"compacting {name}")
         with _without_rounds(tables, name):
             is_complete = tables.compactor.optimize_and_vacuum(name, optimize=name not in to_rewrite)
-        if not is_complete:
+        if is_complete:
+            completed.add(name)
+        else:
             begin(f"skipped OPTIMIZE or VACUUM of {name}: its catalog manages the table and must run them")
+    return completed
 
 
 def _rewrite(compacted: Compacted, progress: Progress, head: Head) -> tuple[Counter[str], dict[str, str]]:

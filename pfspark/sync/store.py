@@ -100,13 +100,17 @@ class TableFolder(NamedTuple):
     Attributes:
         folder: The same folder, or None if the store has no replica of it.
         creator: The store that has created it.
-        superseded: The IDs of later folders with the same path that this store has created before it knew this one.
+        superseded: The later folders with the same path, each with the store that has created it before it knew this one.
     """
 
     store: Store
     folder: Folder | None
     creator: str
-    superseded: Sequence[str]
+    superseded: Mapping[str, str]
+
+    def superseded_of(self, store: str) -> list[str]:
+        """Return the IDs of the superseded folders that a store has created."""
+        return [each for each, creator in self.superseded.items() if creator == store]
 
 
 class SchemaFolders(NamedTuple):

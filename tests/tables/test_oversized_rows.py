@@ -64,7 +64,8 @@ def test_oversized_row_stays_a_problem_until_it_is_changed(hosts, low_limit):
     us["keyed"].sql("UPDATE $t SET v = 'us' WHERE id IN (1, 2)"), us.replicate()
     assert eu.replicate() == {"keyed": {"rows_sent": 1, "rows_written": 1}, "keyless": {"rows_sent": 1}}
     problems = eu.problems
-    assert "key id=1 has 1." in problems["keyed"] and 'a row that starts with {"id":7,"v":"6b86b' in problems["keyless"]
+    assert "key id=1 has 1." in problems["keyed"] and "a row with the hash" in problems["keyless"]
+    assert "6b86b" not in problems["keyless"]
     assert len(eu["keyed"].values()[1]) > MIB and (eu.replicate(), eu.problems) == ({}, problems)
 
     for name in problems:

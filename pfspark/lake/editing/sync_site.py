@@ -85,7 +85,7 @@ class _LakeSite(LakeAccess):
                 LakeStore(self._context, self.org, self.name, first, paths[first], root_names[first], is_rolled_back),
                 opened.get(first),
                 self._creator(first),
-                [each for each in later if self._creator(each) == self.name and len(view.descendants(each)) == 1],
+                {each: self._creator(each) for each in later if len(view.descendants(each)) == 1},
             )
             for name, (first, *later) in chosen.items()
         }

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from datetime import datetime
+from collections.abc import Iterator
+from datetime import datetime, timedelta
 
 from pydantic import BaseModel
 
@@ -31,6 +32,9 @@ class SweptTable(BaseModel, frozen=True):
         listing: A digest of the change sets that it has left, and `deleted` one of the batches that were gone by then.
         awaited: The change sets that it could not rewrite, or has left to their keeper. Each has the earliest time at which its
             values can have been superseded.
+        folder: The ID of the folder, unless that was pending, or is gone.
+        superseded: The other folders that the table has had, by ID. Each has the same time as an awaited change set.
+        is_abandoned: Whether the folder has rows, although no site replicates the table.
         failure: Why a later sweep has failed.
     """
 
@@ -39,7 +43,14 @@ class SweptTable(BaseModel, frozen=True):
     deleted: str = ""
     awaited: dict[str, datetime] = {}
     removals: list[Removal] = []
+    folder: str | None = None
+    superseded: dict[str, datetime] = {}
+    is_abandoned: bool = False
     failure: str | None = None
+
+    def starts(self) -> Iterator[datetime]:
+        """Yield each time from which the limit counts for some values that may still be in the lake."""
+        yield from (*self.awaited.values(), *self.superseded.values(), *(each.since for each in self.removals))
 
 
 class Overdue(BaseModel, frozen=True):
@@ -68,4 +79,6 @@ class Sweeps(BaseModel, frozen=True):
     def is_waiting(self, now: datetime) -> bool:
         """Return whether there is nothing to sweep or check before the next sweep, unless the limit has changed."""
         is_watched = bool(self.overdue) or any(each.is_unread for table in self.by_table.values() for each in table.removals)
-        return self.at is not None and self.at <= now < self.due_at and not is_watched
+        limit = timedelta(seconds=self.limit_s) if self.limit_s else timedelta.max
+        is_late = any(now - each > limit for table in self.by_table.values() for each in table.starts())
+        return self.at is not None and self.at <= now < self.due_at and not (is_watched or is_late)

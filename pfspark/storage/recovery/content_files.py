@@ -20,8 +20,9 @@ from pfspark.storage.delta.fallback import attempt
 from pfspark.storage.failures import write_error
 from pfspark.storage.recovery import log_files
 from pfspark.storage.sidecars.locks import append_lock
+from pfspark.storage.sidecars.sidecar_files import DAMAGED
 
-QUARANTINE = "_damaged"
+QUARANTINE = DAMAGED
 """The directory in `content` to which corrupt files are moved. Delta's VACUUM skips names that start with an underscore."""
 
 

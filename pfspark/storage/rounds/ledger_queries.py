@@ -111,10 +111,16 @@ def kinds_between(tables: Backend, after: int, last: int) -> set[str]:
     return {*rows["kind"].unique().to_pylist()}
 
 
-def maintenance_times(tables: Backend, after: int) -> list[datetime]:
-    """Return the system times at which the rounds of maintenance that follow round `after` have ended, in ascending order."""
-    rows = _select(tables, lambda column: (column("round") > after) & (column("kind") == str(RoundKind.MAINTAINED)), ["ended"])
-    return sorted(rows["ended"].to_pylist())
+def maintenance_rounds(tables: Backend) -> list[LedgerRow]:
+    """Return the rounds of maintenance, oldest first."""
+    rows = _select(tables, lambda column: column("kind") == str(RoundKind.MAINTAINED), ())
+    return [*map(LedgerRow.read, rows.sort_by("round").to_pylist())]
+
+
+def ended_after(tables: Backend, time: datetime) -> dict[int, datetime]:
+    """Return the rounds that have ended after a system time, each with its own."""
+    rows = _select(tables, lambda column: column("ended") > time, ["round", "ended"])
+    return dict(zip(rows["round"].to_pylist(), rows["ended"].to_pylist(), strict=True))
 
 
 def _select(tables: Backend, condition: Condition, columns: Sequence[str], *, distinct: bool = False) -> pa.Table:

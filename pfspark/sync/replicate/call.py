@@ -34,8 +34,7 @@ from pfspark.sync.replicate.matching import find_members
 from pfspark.sync.replicate.member import GROUP, THREADS, Member, Outcome, Shared, make_pass, observe_all, verify_table
 from pfspark.sync.replicate.request import SchemaRequest
 from pfspark.sync.replicate.results import table_result
-from pfspark.sync.replicate.sweep import Sweeper, SweptFolder
-from pfspark.sync.store import SchemaFolders
+from pfspark.sync.replicate.schema_sweep import sweep_after_call
 from pfspark.sync.table.checks.next_pass import NotVerifiableError
 from pfspark.sync.table.checks.verification_log import record_verifications
 from pfspark.sync.table.remedies import as_problem
@@ -96,21 +95,11 @@ def make_call(request: SchemaRequest, recorder: HealthRecorder, renew: Renew, re
             sorted(name for name in names if not limits.covers(name)),
         )
         call = Call(at=datetime.now(UTC), round=snapshot.row.round if options.receives else 0, left_out=left_out, local=local)
-        sweeper = Sweeper(site, lambda: _swept_folders(request, site.read_folders()), renew)
-        sweeps, has_swept = sweeper.run(_swept_folders(request, folders), recorder.health.sweeps)
+        sweeps, has_swept = sweep_after_call(request, shared, folders, recorder.health.sweeps)
         _give_sign_of_life(request, recorder, call, result, sweeps, catch_up.awaited, listed or ())
         result.add_sweeps(sweeps, has_edits=has_swept)
     result.by_table = dict(sorted(result.by_table.items()))
     return result
-
-
-def _swept_folders(request: SchemaRequest, folders: SchemaFolders) -> dict[str, SweptFolder]:
-    """Return the folders of which the store has a replica, including those of the tables that the call leaves out."""
-    return {
-        name: SweptFolder(each.store, each.folder, request.schema.show(name), request.commands_for(name))
-        for name, each in folders.by_table.items()
-        if each.folder
-    }
 
 
 def _describe_omissions(request: SchemaRequest, names: Collection[str]) -> str | None:

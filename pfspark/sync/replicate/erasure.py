@@ -7,19 +7,23 @@ With a call and a `maintain` per day at each site, a superseded value goes throu
 3. The other sites receive the rewrite, which takes up to a day.
 4. After `BATCH_RETENTION`, `maintain` deletes the former body from `content`.
 5. After the lake's history, `maintain` deletes the file that has it.
+
+The last two stages count only with the `Evidence` that `maintain` has left.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator
 from datetime import datetime, timedelta
 
 from pfspark.errors import RefusedError
-from pfspark.model.constants import BATCH_RETENTION, MIN_TIME
-from pfspark.model.units import show_duration
+from pfspark.maintenance.evidence import Evidence
+from pfspark.model.command_lines import run
+from pfspark.model.constants import MIN_TIME
+from pfspark.model.units import MAX_AHEAD, show_duration
 from pfspark.query.syncs.sweeps import Removal, SweptTable
 from pfspark.storage.delta import table_creation
-from pfspark.storage.rounds import cursors, ledger_queries
+from pfspark.storage.rounds import cursors
 from pfspark.sync.store import AnyStore, Site
 from pfspark.sync.table.change_sets import generations
 from pfspark.sync.table.remedies import Commands
@@ -33,6 +37,8 @@ RETRY_INTERVAL = timedelta(hours=1)
 DELAYS = timedelta(days=8)
 """The time that the stages take besides two intervals and the history, because each may have to wait for the next day."""
 MIN_LIMIT = DELAYS + table_creation.MIN_HISTORY
+MAX_REMOVALS = 32
+"""The most removals that a table remembers apart. It has more only if the lake is not maintained."""
 
 
 def interval(limit: timedelta | None) -> timedelta:
@@ -94,6 +100,41 @@ def is_unread(store: AnyStore, round: int) -> bool:
     return any(each.acknowledged < min(each.sent, round) for each in records)
 
 
+def with_removal(store: AnyStore, table: SweptTable, since: datetime, now: datetime) -> SweptTable:
+    """Return a table of which some batches have just left, whose values were superseded at `since` or later."""
+    kept, merged = table.removals[: MAX_REMOVALS - 1], table.removals[MAX_REMOVALS - 1 :]
+    since, round = min([since, *(each.since for each in merged)]), store.runner.last_snapshot().row.round
+    return table.model_copy(update={"removals": [*kept, Removal(since=since, at=now, round=round, is_unread=True)]})
+
+
+def with_folders(
+    store: AnyStore, table: SweptTable, last: SweptTable, folder: str | None, superseded: Collection[str]
+) -> SweptTable:
+    """Return a table with the folders that it has now. Any other that it had at the `last` sweep has left with its batches."""
+    earlier = {**({last.folder: min([last.at, *last.awaited.values()])} if last.folder else {}), **last.superseded}
+    if gone := [since for each, since in earlier.items() if each not in (folder, *superseded)]:
+        table = with_removal(store, table, min(gone), table.at)
+    known = None if folder is None or folder.startswith("@") else folder
+    return table.model_copy(update={"folder": known, "superseded": {each: earlier.get(each, last.at) for each in superseded}})
+
+
+def without_future_dates(table: SweptTable, limit: timedelta | None, now: datetime) -> SweptTable:
+    """Return a table without the times of a clock that was ahead. Values of an unknown age are overdue until they have left."""
+
+    def known(time: datetime, otherwise: datetime) -> datetime:
+        return time if time <= now + MAX_AHEAD else otherwise
+
+    changes = {
+        "at": known(table.at, now - interval(limit) - DAY),  # even a wrong clock has kept to the schedule
+        "awaited": {each: known(since, MIN_TIME) for each, since in table.awaited.items()},
+        "superseded": {each: known(since, MIN_TIME) for each, since in table.superseded.items()},
+        "removals": [
+            each.model_copy(update={"since": known(each.since, MIN_TIME), "at": known(each.at, now)}) for each in table.removals
+        ],
+    }
+    return table.model_copy(update=changes)
+
+
 def after_reading(store: AnyStore, table: SweptTable, now: datetime) -> SweptTable:
     """Return a table whose removals begin now if their last peer has just confirmed them."""
     removals = [
@@ -103,35 +144,50 @@ def after_reading(store: AnyStore, table: SweptTable, now: datetime) -> SweptTab
     return table.model_copy(update={"removals": removals})
 
 
-def after_maintenance(store: AnyStore, tables: Mapping[str, SweptTable], history: timedelta) -> dict[str, SweptTable]:
-    """Return the tables with only those removals whose bodies may still be in a file of the lake.
+def after_maintenance(store: AnyStore, table: SweptTable, evidence: Callable[[], Evidence]) -> SweptTable:
+    """Return a table with only those removals whose bodies may still be in a file of the lake."""
 
-    One maintenance must have deleted a body, and another one its file after the `history`.
-    """
-    rounds = [each.round for table in tables.values() for each in table.removals]
-    maintained = ledger_queries.maintenance_times(store.tables, min(rounds)) if rounds else []
-    purged_at = max((each for each in maintained if maintained[-1] - each >= history), default=MIN_TIME)
-
-    def remaining(table: SweptTable) -> Iterator[Removal]:
+    def remaining() -> Iterator[Removal]:
         for each in table.removals:
             if is_unread(store, each.round):
                 yield each.model_copy(update={"is_unread": True})
-            elif each.at + BATCH_RETENTION > purged_at:
+            elif each.at > evidence().erased_before:
                 yield each
 
-    return {name: each.model_copy(update={"removals": [*remaining(each)]}) for name, each in tables.items()}
+    return table.model_copy(update={"removals": [*remaining()]})
 
 
-def delay_problem(store: AnyStore, table: SweptTable, limit: timedelta, now: datetime, commands: Commands) -> str | None:
+def delay_problem(
+    store: AnyStore, table: SweptTable, limit: timedelta, now: datetime, commands: Commands, evidence: Callable[[], Evidence]
+) -> str | None:
     """Return a clause and a remedy if a table's deleted values may have stayed longer than the limit, and otherwise None."""
     overdue = f"rows that were deleted over {show_duration(limit)} ago may still be in the lake"
     if stores := sorted({generations.store_of(each) for each, since in table.awaited.items() if now - since > limit}):
         cause = f"{overdue}, because some changes of {' and '.join(stores)} have not arrived in full"
         return f"{cause}. Keep replicating there. If that site is gone, replace all copies with this table: {commands.reseed()}"
+    if folders := sorted(each for each, since in table.superseded.items() if now - since > limit):
+        cause = f"{overdue}, among those that a site has sent before it knew that another had a table of this name"
+        delete = commands.of_lake("folder", "delete", folders[0], "--store", store.name, "--org", store.org)
+        return f"{cause}. Replicate the table at all sites. If that site or its table is gone, and its rows may go too, {delete}"
     if not (late := [each for each in table.removals if now - each.since > limit]):
         return None
     if hosts := store.runner.unread_by(store.org, late[0].round) if late[0].is_unread else []:
         cause = f"{overdue}, because {' and '.join(hosts)} has not received them. Its own lake is not erased either"
         return f"{cause}. Replicate there, or retire that site and delete its lake. To see it, {commands.of_lake('status')}"
-    cause = f"{overdue}. They leave its files once it has been maintained for as long as it keeps its history"
-    return f"{cause}. Every day, {commands.of_lake('maintain')}"
+    return overdue + _missing_evidence(evidence(), commands)
+
+
+def _missing_evidence(evidence: Evidence, commands: Commands) -> str:
+    """Return the rest of a message about bodies that are not known to have left the lake's files."""
+    maintain = commands.of_lake("maintain")
+    if evidence.set_aside:
+        cause = f", because a repair has moved files to {evidence.set_aside}"
+        return f"{cause}. Delete that directory. After the next call, {commands.of_lake('status', '--check')}"
+    if evidence.misdated:
+        cause = f", because it was maintained under a wrong clock, whose files Delta keeps beyond {evidence.misdated:%Y-%m-%d}"
+        return f"{cause}. Replace the lake. The section 'A wrong clock' has the steps: {run('docs', 'recovery')}"
+    if evidence.is_refused:
+        cause = ", because its catalog refuses VACUUM or REORG of the table content"
+        remedy = "Let the catalog run VACUUM every day. If that table has deletion vectors, turn them off and let it run REORG"
+        return f"{cause}. {remedy}. Every day, {maintain}"
+    return f". They leave its files once it has been maintained for as long as it keeps its history. Every day, {maintain}"

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Sequence
 from contextlib import nullcontext
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import NamedTuple
 
-from pfspark.query.syncs.sweeps import Removal, SweptTable
+from pfspark.query.syncs.sweeps import SweptTable
+from pfspark.spark.data.conversion import struct
 from pfspark.spark.scratch.scopes import scoped
 from pfspark.sync.control.exclusion import Renew, locked_if_local
 from pfspark.sync.records import digest
@@ -19,10 +21,11 @@ from pfspark.sync.table.change_sets import pruning, rewriting
 from pfspark.sync.table.change_sets.listing import Listing
 from pfspark.sync.table.change_sets.manifests import Manifest
 from pfspark.sync.table.remedies import Commands, UnresolvedError
+from pfspark.sync.table.rows.sizing import listed
 from pfspark.sync.table.state.records import Records
 
-MAX_REMOVALS = 32
-"""The most removals that a table remembers apart. It has more only if the lake is not maintained."""
+_QUOTES = re.compile(r"a row that starts with |cannot be evaluated \((?![A-Z_.]+\))")
+"""The phrases with which earlier releases have quoted values in a notice."""
 
 
 class Copy(NamedTuple):
@@ -82,13 +85,11 @@ def sweep_folder(sweep: FolderSweep) -> tuple[SweptTable | None, bool]:
     outcomes = [_prune(sweep), _delete_generations(sweep)] if content != last.listing or last.awaited else []
     removed, awaited = [each for one in outcomes for each in one.removed], [each for one in outcomes for each in one.awaited]
     _free_batches(sweep, [*removed, *awaited])
-    deleted, removals = digest(listing.settled) if listing.settled else "", last.removals
+    deleted = digest(listing.settled) if listing.settled else ""
     if sweep.limit and (removed or deleted != last.deleted):
-        since, round = min([last.at, *last.awaited.values()]), sweep.store.runner.last_snapshot().row.round
-        since = removals[-1].since if len(removals) >= MAX_REMOVALS else since
-        removals = [*removals[: MAX_REMOVALS - 1], Removal(since=since, at=sweep.now, round=round, is_unread=True)]
+        last = erasure.with_removal(sweep.store, last, min([last.at, *last.awaited.values()]), sweep.now)
     waits = {_name(each): sweep.since(each) for each in awaited}
-    return SweptTable(at=sweep.now, listing=content, deleted=deleted, awaited=waits, removals=removals), bool(removed)
+    return SweptTable(at=sweep.now, listing=content, deleted=deleted, awaited=waits, removals=last.removals), bool(removed)
 
 
 def _is_mostly_superseded(sweep: FolderSweep) -> bool:
@@ -135,18 +136,28 @@ def _delete_generations(sweep: FolderSweep) -> _Outcome:
 def _free_batches(sweep: FolderSweep, leaving: Sequence[Manifest]) -> None:
     """Store the records that are derived from a change set which the folder no longer has, or which is `leaving`.
 
-    They would otherwise keep its batches in the lake until the table's next pass, which an excluded table never gets.
+    They would otherwise keep its batches in the lake until the table's next pass, which an excluded table never gets. Storing
+    them also removes the earlier states, in whose notices an earlier release has quoted rows.
     """
     staying = [each for each in sweep.listing.complete if each not in leaving]
     for records, table in sweep.copies:
         has_leftovers = bool(records.states) and (records.oldest_step or 0) < records.unsettled_states[-1].first_step
-        if all(each.needs_only(staying) for each in records.unsettled_states) and not has_leftovers:
+        has_quotes = bool(sweep.limit) and _has_outdated_quotes(records)
+        if all(each.needs_only(staying) for each in records.unsettled_states) and not (has_leftovers or has_quotes):
             continue
         with locked_if_local(records.tables, table) if table else nullcontext(True) as is_free:
             if not is_free or records.states[0].is_intended or records.is_outdated():
                 raise UnresolvedError("A sync of it is running, or was interrupted.", _complete_pass)
             sweep.renew()
-            records.store_implied()
+            records.store_implied(is_forced=has_quotes)
+
+
+def _has_outdated_quotes(records: Records) -> bool:
+    """Return whether some state of a table has one of the `_QUOTES`, but its present one has none."""
+    if not records.states or _QUOTES.search(records.states[0].to_json()):
+        return False
+    states = records.stored.where(lambda column: (column("pair") == records.pair) & (column("state") > ""))
+    return any(_QUOTES.search(row["state"]) for row in listed(records.evaluator, states.select(struct("state string")), "state"))
 
 
 def _complete_pass(commands: Commands) -> str:

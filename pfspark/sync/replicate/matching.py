@@ -206,4 +206,4 @@ def _members(
             request.commands_for(name), is_full=request.options.verify, is_policy_exempt=request.is_policy_exempt,
             is_keyless=permission.is_keyless, is_from_replicate=True,
         )  # fmt: skip
-        yield Member(name, of_table, each.folder, each.creator, each.superseded)
+        yield Member(name, of_table, each.folder, each.creator, each.superseded_of(request.site.name))

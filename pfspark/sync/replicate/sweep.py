@@ -10,16 +10,18 @@ import logging
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
-from typing import NamedTuple
+from functools import cache, partial
+from typing import NamedTuple, Protocol
 
 from pfspark.errors import OtherWriterError, PfsparkError
+from pfspark.maintenance import evidence
 from pfspark.query.syncs import sync_health
 from pfspark.query.syncs.sweeps import Overdue, Sweeps, SweptTable
 from pfspark.spark.execution.evaluator import Evaluator
 from pfspark.storage.delta import table_creation
 from pfspark.sync.control.exclusion import Renew
 from pfspark.sync.control.health import storable
-from pfspark.sync.replicate import erasure
+from pfspark.sync.replicate import abandoned_tables, erasure
 from pfspark.sync.replicate.folder_sweep import Copy, FolderSweep, sweep_folder
 from pfspark.sync.replicate.member import GROUP
 from pfspark.sync.store import AnyStore, Store
@@ -33,26 +35,43 @@ logger = logging.getLogger(__name__)
 
 
 class SweptFolder(NamedTuple):
-    """The folder of a table of which the store has a replica, with the table's name and the commands for messages about it."""
+    """The folder of a table of which the store has a replica.
+
+    Attributes:
+        superseded: The IDs of the other folders that the table has had.
+        is_left_out: Whether the call does not replicate the table.
+    """
 
     store: Store
     folder: Folder
-    shown: str
-    commands: Commands
+    superseded: Collection[str]
+    is_left_out: bool
+
+
+class SweptSync(Protocol):
+    """The tables of one sync."""
+
+    def read(self) -> Mapping[str, SweptFolder]:
+        """Return their folders as they are now, by the names of the tables."""
+
+    def describe(self, name: str) -> tuple[str, Commands]:
+        """Return how messages show a table, and their commands. The table may have no folder any more."""
+
+    def delete_superseded(self) -> bool:
+        """Delete the superseded folders that nobody needs, and return whether there were any."""
 
 
 @dataclass(frozen=True)
 class Sweeper:
-    """The folders of one sync.
+    """Sweeps the folders of one sync.
 
     Attributes:
-        read_folders: Returns them as they are now, by the names of their tables.
         renew: Extends the sync's lock.
         locked: The SQL name of a table whose lock the caller holds.
     """
 
     site: AnyStore
-    read_folders: Callable[[], Mapping[str, SweptFolder]]
+    sync: SweptSync
     renew: Renew
     locked: str | None = None
 
@@ -68,30 +87,37 @@ class Sweeper:
         if last is None or last.limit_s != limit_s:
             tables, is_urgent = last.by_table if last and last.limit_s and limit else {}, limit and (declared or last)
             last = Sweeps(due_at=now if is_urgent else now + interval, at=now, limit_s=limit_s, by_table=tables)
+        last = _as_known(last, folders, limit, now)
         # A sweep that is due too far ahead was scheduled by a wrong clock. One on a rolled-back lake would reuse change numbers.
-        is_due = not now < last.due_at <= now + interval and not self.site.runner.is_rolled_back(self.site.org)
+        is_due = not now < last.due_at <= now + interval or _has_lost_folder(last, folders)
+        is_due = is_due and not self.site.runner.is_rolled_back(self.site.org)
         sweeps, has_edits = self._sweep(last, limit, now) if is_due else (last, False)
         return self._check(sweeps, folders, declared, now, is_swept=is_due) if limit else sweeps, has_edits
 
     def _sweep(self, last: Sweeps, limit: timedelta | None, now: datetime) -> tuple[Sweeps, bool]:
         """Sweep each folder. One that fails does not stop the others."""
         self.renew()
-        has_edits, tables, unswept = False, dict[str, SweptTable](), SweptTable(at=min(last.at or now, now))
+        has_edits, unswept = self.sync.delete_superseded(), _unswept(last, limit, now)
         with self.site.new_pass():
-            folders = sorted(self.read_folders().items())
+            folders = sorted(self.sync.read().items())
+        tables = dict(self._without_folders(last, {name for name, _ in folders}, now)) if limit else {}
         forgotten = self._forgotten_copies() if limit else []
         for group in (dict(folders[first : first + GROUP]) for first in range(0, len(folders), GROUP)):
             copies = self._copies([each.folder for each in group.values()])
             positions = [_position(each.folder, copies[each.folder.id]) for each in group.values()]
             contents = read_contents(self.site.current(), positions)
-            for name, (store, folder, shown, commands) in group.items():
-                earlier = last.by_table.get(name, unswept)
+            for name, (store, folder, superseded, is_left_out) in group.items():
+                earlier, (shown, commands) = last.by_table.get(name, unswept), self.sync.describe(name)
                 subject = f"Table {shown}: its deleted rows cannot be removed from the lake"
                 try:
                     with completing_errors(shown, commands), reporting_failures(subject):
                         listing = contents.listing(folder)
                         of_folder = [*copies[folder.id], *(each for each in forgotten if _needs_folder(each, listing))]
                         swept, is_changed = sweep_folder(FolderSweep(store, listing, of_folder, limit, earlier, now, self.renew))
+                    if swept and limit:
+                        may_be_abandoned = is_left_out and any(each.manifest.versions for each in listing.all_sets)
+                        swept = erasure.with_folders(store, swept, earlier, folder.id, superseded)
+                        swept = swept.model_copy(update={"is_abandoned": may_be_abandoned})  # `_check` asks the other sites
                 except OtherWriterError:
                     raise
                 except PfsparkError as error:
@@ -102,6 +128,12 @@ class Sweeper:
                 has_edits |= is_changed
         updates = {"due_at": _next_sweep(tables.values(), limit, now), "at": now, "by_table": tables}
         return last.model_copy(update=updates), has_edits
+
+    def _without_folders(self, last: Sweeps, names: Collection[str], now: datetime) -> Iterator[tuple[str, SweptTable]]:
+        """Yield the tables that have lost their folders, for as long as their rows may be in the lake's files."""
+        for name, earlier in last.by_table.items():
+            if name not in names and (earlier.folder or earlier.superseded or earlier.removals):
+                yield name, erasure.with_folders(self.site, SweptTable(at=now, removals=earlier.removals), earlier, None, ())
 
     def _evaluator(self) -> Evaluator:
         return Evaluator(self.site.tables.session, self.site.runner.materializer)
@@ -129,31 +161,58 @@ class Sweeper:
     ) -> Sweeps:
         """Forget the removals that maintenance has completed, and note the tables whose erasure is overdue."""
         tables = {name: erasure.after_reading(self.site, each, now) for name, each in sweeps.by_table.items()}
-        starts = [since for each in tables.values() for since in (*each.awaited.values(), *(one.since for one in each.removals))]
-        is_late = any(now - each > (declared or erasure.DEFAULT_LIMIT) for each in starts)
+        left_out = {name: each.folder for name, each in folders.items() if each.is_left_out}
+        suspects = {name: left_out[name] for name, each in tables.items() if each.is_abandoned and name in left_out}
+        abandoned = abandoned_tables.find(self.site, suspects)
+        tables = {name: each.model_copy(update={"is_abandoned": name in abandoned}) for name, each in tables.items()}
+        is_late = any(now - start > (declared or erasure.DEFAULT_LIMIT) for each in tables.values() for start in each.starts())
         problems = {name: each.failure for name, each in tables.items() if each.failure and name in folders}
+        for name in abandoned - problems.keys():
+            shown, commands = self.sync.describe(name)
+            problems[name] = as_problem(shown, abandoned_tables.problem(left_out[name], commands))
         if declared or is_swept or is_late:
-            history = table_creation.retained_history(self.site.tables)
-            tables = erasure.after_maintenance(self.site, tables, history) if is_swept or is_late else tables
-            problems = dict(self._delays(tables, folders, declared, history, now)) | problems
-        overdue = {
-            name: Overdue(since=sweeps.overdue[name].since if name in sweeps.overdue else now, problem=storable(problem))
-            for name, problem in problems.items()
-        }
+            proved = cache(partial(evidence.read, self.site.tables, now))
+            if is_swept or is_late:
+                tables = {name: erasure.after_maintenance(self.site, each, proved) for name, each in tables.items()}
+            problems = dict(self._delays(dict.fromkeys(folders, SweptTable(at=now)) | tables, declared, proved, now)) | problems
+        since = {name: min(each.since, now) for name, each in sweeps.overdue.items()}
+        overdue = {name: Overdue(since=since.get(name, now), problem=storable(each)) for name, each in problems.items()}
         return sweeps.model_copy(update={"by_table": tables, "overdue": overdue})
 
     def _delays(
-        self, tables: Mapping[str, SweptTable], folders: Mapping[str, SweptFolder], declared: timedelta | None,
-        history: timedelta, now: datetime,
-    ) -> Iterator[tuple[str, str]]:  # fmt: skip
+        self, tables: Mapping[str, SweptTable], declared: timedelta | None, proved: Callable[[], evidence.Evidence], now: datetime
+    ) -> Iterator[tuple[str, str]]:
         """Yield the name and the message of each table whose erasure is overdue, or cannot be in time."""
+        history = table_creation.retained_history(self.site.tables)
         limit = declared or erasure.default_limit(history)
-        for name, each in folders.items():
-            of_lake = declared and erasure.history_problem(declared, history, each.commands)
-            if notice := of_lake or erasure.delay_problem(
-                self.site, tables.get(name, SweptTable(at=now)), limit, now, each.commands
-            ):
-                yield name, as_problem(each.shown, notice)
+        for name, each in tables.items():
+            shown, commands = self.sync.describe(name)
+            of_lake = declared and erasure.history_problem(declared, history, commands)
+            if notice := of_lake or erasure.delay_problem(self.site, each, limit, now, commands, proved):
+                yield name, as_problem(shown, notice)
+
+
+def _unswept(last: Sweeps, limit: timedelta | None, now: datetime) -> SweptTable:
+    """Return what is known about a table that no sweep has seen."""
+    return erasure.without_future_dates(SweptTable(at=last.at or now), limit, now)
+
+
+def _as_known(last: Sweeps, folders: Mapping[str, SweptFolder], limit: timedelta | None, now: datetime) -> Sweeps:
+    """Return the sweeps without future dates, and with each superseded folder, which may be gone before the next one."""
+    tables = {name: erasure.without_future_dates(each, limit, now) for name, each in last.by_table.items()}
+    for name, each in folders.items():
+        if each.superseded and limit:
+            table = tables.get(name) or _unswept(last, limit, now)
+            tables[name] = table.model_copy(update={"superseded": dict.fromkeys(each.superseded, table.at) | table.superseded})
+    return last.model_copy(update={"by_table": tables})
+
+
+def _has_lost_folder(last: Sweeps, folders: Mapping[str, SweptFolder]) -> bool:
+    """Return whether an overdue table has lost a superseded folder, whose deletion is the remedy for its problem."""
+    known = ((name, each) for name, table in last.by_table.items() if name in last.overdue for each in table.superseded)
+    return any(name not in folders or each not in folders[name].superseded for name, each in known) and not any(
+        each.failure for each in last.by_table.values()
+    )
 
 
 def _position(folder: Folder, copies: Sequence[Copy]) -> Position:

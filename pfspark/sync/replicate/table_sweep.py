@@ -9,6 +9,7 @@ from pfspark.query.syncs.sweeps import Sweeps
 from pfspark.sync.control.exclusion import Renew
 from pfspark.sync.replicate.sweep import Sweeper, SweptFolder
 from pfspark.sync.table.change_sets.listing import open_folder
+from pfspark.sync.table.remedies import Commands
 from pfspark.sync.table.request import Request
 
 
@@ -17,7 +18,7 @@ def sweep_after_pass(request: Request, last: Sweeps | None, renew: Renew) -> tup
     if last and last.is_waiting(datetime.now(UTC)):  # this saves an idle pass from reading the folder again
         return last, False
     folder = _OnlyFolder(request)
-    return Sweeper(request.store, folder.read, renew, locked=request.name.sql).run(folder.read(), last)
+    return Sweeper(request.store, folder, renew, locked=request.name.sql).run(folder.read(), last)
 
 
 @dataclass(frozen=True)
@@ -25,6 +26,12 @@ class _OnlyFolder:
     request: Request
 
     def read(self) -> dict[str, SweptFolder]:
-        request, store = self.request, self.request.store
+        store = self.request.store
         folder = open_folder(store.current(), store.org, store.name, store.root, store.root_path)
-        return {store.root_path: SweptFolder(store, folder, request.name.shown, request.commands)}
+        return {store.root_path: SweptFolder(store, folder, {}, is_left_out=False)}
+
+    def describe(self, name: str) -> tuple[str, Commands]:
+        return self.request.name.shown, self.request.commands
+
+    def delete_superseded(self) -> bool:
+        return False

@@ -16,7 +16,7 @@ from pfspark.errors import LakeError, PfsparkError, RefusedError
 from pfspark.query.syncs.sweeps import Sweeps
 from pfspark.query.syncs.sync_health import SIGN_OF_LIFE
 from pfspark.spark.runtime.quiet_logging import suppress_error_logs
-from pfspark.storage.failures import SPARK_ERRORS, error_text, read_cause, short_cause
+from pfspark.storage.failures import SPARK_ERRORS, error_text, short_cause
 from pfspark.storage.remote.log_end import LogEnd, find_log_end
 from pfspark.sync.control.activity import Activity
 from pfspark.sync.control.clock import ClockWarnings
@@ -29,6 +29,7 @@ from pfspark.sync.table.checks.verification import Verification, verify
 from pfspark.sync.table.checks.verification_log import record_verifications
 from pfspark.sync.table.delta import policies
 from pfspark.sync.table.delta.history import Commit, read_history
+from pfspark.sync.table.delta.write_errors import storable_cause
 from pfspark.sync.table.life.observation import observe
 from pfspark.sync.table.notices import Notice, PassLog
 from pfspark.sync.table.remedies import AUDIT, TRY_AGAIN, completing_errors
@@ -127,7 +128,7 @@ def reporting_failures(subject: str) -> Iterator[None]:
             raise refusal from error
         if encoding.DAMAGED in error_text(error):
             raise LakeError(f"{subject}. {encoding.DAMAGED}. {AUDIT}") from error
-        raise LakeError(f"{subject}: {read_cause(error)}.{TRY_AGAIN}") from error
+        raise LakeError(f"{subject}: {storable_cause(error)}.{TRY_AGAIN}") from error
 
 
 class _WatchedTable:

@@ -101,6 +101,11 @@ class LocalFiles(Files):
         for file in self._path.glob(f"{sidecar_files.BASE}*"):
             file.unlink(missing_ok=True)
 
+    def set_aside_bodies(self) -> str | None:
+        """Return the directory to which a repair has moved files of `content`, if it has any."""
+        directory = self._path / "content" / sidecar_files.DAMAGED
+        return str(directory) if any(directory.glob("*")) else None
+
     def is_unused_backup(self, last: LedgerRow) -> bool:
         """Return whether a lake with this last ledger row is a backup in which no round has run."""
         manifest = read_manifest(self._path)

@@ -65,6 +65,10 @@ class Files:
     def remove_old_snapshots(self) -> None:
         """Remove the state snapshots of format 3. A table of the same name with other columns is left alone."""
 
+    def set_aside_bodies(self) -> str | None:
+        """Return the directory to which a repair has moved files of `content`, if it has any. No VACUUM deletes them."""
+        return None
+
     def is_unused_backup(self, last: LedgerRow) -> bool:
         """Return whether a lake with this last ledger row is a backup in which no round has run."""
         return last.kind == RoundKind.COPIED

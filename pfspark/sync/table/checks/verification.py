@@ -56,14 +56,22 @@ class Verification:
     @property
     def problem(self) -> str | None:
         """A notice that lists the differences, if there are any."""
+        return self._notice(self.names)
+
+    @property
+    def storable_problem(self) -> str | None:
+        """The same without the values by which rows without a key are named, because nothing would erase them."""
+        return self._notice(self.names if self.has_key else [])
+
+    def _notice(self, names: list[str]) -> str | None:
         if not self.differing:
             return None
-        more = " and others" if self.differing > len(self.names) >= (MAX_LISTED if self.has_key else MAX_LISTED_ROWS) else ""
+        more = " and others" if self.differing > len(names) >= (MAX_LISTED if self.has_key else MAX_LISTED_ROWS) else ""
         subject = f"for {counted(self.differing, 'key')}" if self.has_key else f"in {counted(self.differing, 'row')}"
         invalid_keys = "Correct each of these keys that is null or not unique. " if self.has_key else ""
         return (
-            f"it differs from the replicated rows {subject}, although no change of them is pending: "
-            f"{'; '.join(self.names)}{more}. Nothing was changed. {invalid_keys}"
+            f"it differs from the replicated rows {subject}, although no change of them is pending"
+            f"{': ' if names else ''}{'; '.join(names)}{more}. Nothing was changed. {invalid_keys}"
             f"To discard this table's rows, and take the replicated ones, {self.commands.repeat('--refill')}. To give them to "
             f"all sites instead, {self.commands.reseed()}. Afterwards, {self.commands.repeat('--verify')}"
         )

@@ -52,7 +52,7 @@ def _next_row(sync: str, outcome: Verification | PfsparkError | None, last: Veri
         return Verified(sync, None, 0, None, None, at) if last and last.problem else None
     since = (last and last.since) or at
     if isinstance(outcome, Verification):
-        problem = outcome.problem and storable(outcome.problem)
+        problem = outcome.storable_problem and storable(outcome.storable_problem)
         return Verified(sync, str(outcome.checksum), outcome.differing, problem, since if problem else None, at)
     only_waits = isinstance(outcome, NotVerifiableError)
     if last and (last.differing or (last.since and only_waits)):

@@ -59,14 +59,11 @@ def leave_out_oversized_rows(decisions: Decisions) -> Decisions:
 
 
 def describe_oversized_rows(decisions: Decisions, count: int) -> str:
-    """Name the first few oversized rows, each with its size. Without a key, this reads the table."""
+    """Name the first few oversized rows, each with its size."""
     table = decisions.subject.table
     assert table is not None
     oversized = decisions.evaluator.sized_dataframe(decisions.rows).where(F.col("edit") == Edit.OVERSIZED)
     identity = RowIdentity(table.schema, decisions.subject.key)
-    first = oversized.orderBy("key").limit(count).select("current", size_in(F.col("waits_for")), F.expr(identity.name)).collect()
-    names = {row_hash: f"the row with the key {name}" for row_hash, _, name in first}
-    if not identity.key_fields:
-        rows = table.rows().selectExpr(f"{identity.hash} AS hash", identity.description)
-        names = {row_hash: name for row_hash, name in rows.where(F.col("hash").isin([*names])).distinct().collect()}
-    return "; ".join(f"{names[row_hash]} has {int(size) / (1 << 20):.1f} MiB" for row_hash, size, _ in first)
+    first = oversized.orderBy("key").limit(count).select(size_in(F.col("waits_for")), F.expr(identity.name)).collect()
+    subject = "the row with the key " if identity.key_fields else ""
+    return "; ".join(f"{subject}{name} has {int(size) / (1 << 20):.1f} MiB" for size, name in first)

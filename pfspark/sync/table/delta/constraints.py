@@ -17,11 +17,11 @@ from pfspark.errors import RefusedError
 from pfspark.model.command_lines import run_sql
 from pfspark.spark.runtime.quiet_logging import suppress_error_logs
 from pfspark.storage.delta.quoting import column, identifier, literal
-from pfspark.storage.failures import SPARK_ERRORS, is_process_failure, short_cause
+from pfspark.storage.failures import SPARK_ERRORS, is_process_failure
 from pfspark.sync.table.delta import expressions, nested_nulls
 from pfspark.sync.table.delta.layouts import CONSTRAINT_PREFIX, Layout, is_constraint, read_layout
 from pfspark.sync.table.delta.user_table import TableName, UserTable
-from pfspark.sync.table.delta.write_errors import is_failed_expression
+from pfspark.sync.table.delta.write_errors import is_failed_expression, storable_cause
 from pfspark.sync.table.remedies import UnresolvedError
 from pfspark.sync.table.rows import columns
 from pfspark.sync.table.rows.row_identity import RowIdentity
@@ -107,7 +107,7 @@ def violations(constraints: Sequence[Constraint], rows: DataFrame, schema: T.Str
     except SPARK_ERRORS as error:
         if is_process_failure(error) or not is_failed_expression(error):
             raise
-        finding, depends_on_session = f"{constraints[0].description} cannot be evaluated ({short_cause(error)})", True
+        finding, depends_on_session = f"{constraints[0].description} cannot be evaluated ({storable_cause(error)})", True
     else:
         if example is None:
             return []

@@ -21,7 +21,7 @@ from pfspark.sync.table.delta import schema_changes
 from pfspark.sync.table.delta.collisions import yielding_to_others
 from pfspark.sync.table.delta.layouts import CONSTRAINT_PREFIX, Layout, is_constraint, not_null_check, read_layout
 from pfspark.sync.table.delta.user_table import APPEND_ONLY, COLUMN_MAPPING, UserTable, read_table
-from pfspark.sync.table.delta.write_errors import TableChangedError, is_race
+from pfspark.sync.table.delta.write_errors import TableChangedError, is_race, storable_cause
 from pfspark.sync.table.rows import columns
 
 logger = logging.getLogger(__name__)
@@ -215,5 +215,5 @@ def first_failure(spark: SparkSession, *statements: str) -> str | None:
             raise
         if is_race(error):
             raise TableChangedError from error
-        return short_cause(error)
+        return storable_cause(error)
     return None

@@ -15,10 +15,10 @@ from pfspark.errors import RefusedError
 from pfspark.model.command_lines import run_sql
 from pfspark.spark.runtime.quiet_logging import suppress_error_logs
 from pfspark.storage.delta.quoting import table_properties
-from pfspark.storage.failures import SPARK_ERRORS, error_text, is_process_failure, short_cause
+from pfspark.storage.failures import SPARK_ERRORS, error_text, is_process_failure
 from pfspark.sync.table.delta.collisions import yielding_to_others
 from pfspark.sync.table.delta.user_table import CHANGE_FEED, COLUMN_MAPPING, UserTable
-from pfspark.sync.table.delta.write_errors import TableChangedError, is_race
+from pfspark.sync.table.delta.write_errors import TableChangedError, is_race, storable_cause
 from pfspark.sync.table.rows import columns
 from pfspark.sync.table.rows.columns import Difference
 
@@ -98,7 +98,7 @@ def alter(table: UserTable, statements: Iterable[str], failure: str = "cannot ge
             if is_race(error):
                 raise TableChangedError from error
             remedy = feature_remedy(table, error) or f"{manual_remedy(statement)}."
-            raise RefusedError(f"Table {table.name.shown} {failure}: {short_cause(error)}. {remedy}") from error
+            raise RefusedError(f"Table {table.name.shown} {failure}: {storable_cause(error)}. {remedy}") from error
 
 
 def feature_remedy(table: UserTable, error: BaseException) -> str | None:

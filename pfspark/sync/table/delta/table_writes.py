@@ -28,7 +28,14 @@ from pfspark.storage.failures import SPARK_ERRORS, error_text, is_write_conflict
 from pfspark.sync.table.delta import constraints, nested_nulls, schema_changes
 from pfspark.sync.table.delta.collisions import yielding_to_others
 from pfspark.sync.table.delta.user_table import CHANGE_FEED, COLUMN_MAPPING, CREATED_BY, TableName, UserTable, as_read, as_values
-from pfspark.sync.table.delta.write_errors import TableBusyError, TableChangedError, is_failed_expression, is_race, is_refusal
+from pfspark.sync.table.delta.write_errors import (
+    TableBusyError,
+    TableChangedError,
+    is_failed_expression,
+    is_race,
+    is_refusal,
+    storable_cause,
+)
 from pfspark.sync.table.remedies import UnresolvedError
 from pfspark.sync.table.rows import columns
 from pfspark.sync.table.rows.bounds import bounded_columns
@@ -325,6 +332,6 @@ def explaining_failures(table: UserTable, writes: Writes) -> Iterator[None]:
             raise refusal from error
         if is_refusal(error):
             raise RefusedError(
-                f"Table {table.name.shown} refuses the rows of other sites: {short_cause(error)}. The table is unchanged."
+                f"Table {table.name.shown} refuses the rows of other sites: {storable_cause(error)}. The table is unchanged."
             ) from error
         raise

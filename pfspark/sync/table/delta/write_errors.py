@@ -6,7 +6,9 @@ import re
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from pfspark.storage.failures import SPARK_ERRORS, error_text, is_write_conflict
+from pyspark.errors import AnalysisException
+
+from pfspark.storage.failures import SPARK_ERRORS, error_text, is_write_conflict, read_cause
 from pfspark.sync.table.delta.history import MARKER_PREFIX
 
 _CONDITION = r"(?m)(?:^|(?:Exception|Error)[:)] )\[(?:{})[\w.]*\]"
@@ -24,6 +26,8 @@ _REFUSAL = re.compile(
 _INVALID_EXPRESSION = re.compile(_CONDITION.format("DATATYPE_MISMATCH|UNRESOLVED_(?:COLUMN|ROUTINE)|WRONG_NUM_ARGS|PARSE_SYNTAX"))
 _INVALID_VALUE = re.compile(r"SQLSTATE: (?:22\w{3}|P0001)\b")
 """The states of a data exception, such as in a cast or a division, and of `raise_error`."""
+_QUOTES_ROW = re.compile(_CONDITION.format("DELTA_VIOLATE_CONSTRAINT_WITH_VALUES|DELTA_EXCEED_CHAR_VARCHAR"))
+_FIRST_CONDITION = re.compile(_CONDITION.format("(?=([A-Z][A-Z_.]+))"))
 _BEYOND_RETENTION = "TIME_TRAVEL_BEYOND_DELETED_FILE_RETENTION_DURATION"
 
 
@@ -64,6 +68,14 @@ def is_raised(error: BaseException, start: str) -> bool:
 def is_refusal(error: BaseException) -> bool:
     """Return whether a constraint or a property of the table has refused a row."""
     return _REFUSAL.search(error_text(error)) is not None
+
+
+def storable_cause(error: BaseException) -> str:
+    """Return the cause of an error for a problem. That is stored, so of an error about a value it has only the condition."""
+    text = error_text(error)
+    if not (_QUOTES_ROW.search(text) or (_INVALID_VALUE.search(text) and not isinstance(error, AnalysisException))):
+        return read_cause(error)
+    return match[1] if (match := _FIRST_CONDITION.search(text)) else "a value is invalid"
 
 
 def is_failed_expression(error: BaseException) -> bool:

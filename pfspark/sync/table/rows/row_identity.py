@@ -21,7 +21,7 @@ _KEY_TYPES = (
     *INTEGERS, *FLOATS, T.DecimalType, T.StringType, T.BinaryType, T.BooleanType, T.DateType, T.TimestampType, T.TimestampNTZType,
 )  # fmt: skip
 _SEPARATOR = "/"
-_SHOWN_COLUMNS, _SHOWN_CHARS, _VALUE_CHARS = 3, 200, 40
+_SHOWN_CHARS, _VALUE_CHARS = 200, 40
 
 
 class RowIdentity:
@@ -81,11 +81,11 @@ class RowIdentity:
 
     @property
     def description(self) -> str:
-        """SQL for a phrase that names a row by the values of its key or, if there is none, of its first columns."""
-        fields = self.key_fields or dict(enumerate(self._schema.fields[:_SHOWN_COLUMNS]))
-        values = ", ".join(f"{literal(each.name)}, {self._values[index]}" for index, each in sorted(fields.items()))
-        subject = "the row with the key " if self.key_fields else "a row that starts with "
-        return f"concat('{subject}', left(to_json(named_struct({values})), {_SHOWN_CHARS}))"
+        """SQL for a phrase that names a row by its key, if it has one. Problems are stored, so it has no value to erase."""
+        if not self.key_fields:
+            return "'a row'"
+        values = ", ".join(f"{literal(each.name)}, {self._values[index]}" for index, each in sorted(self.key_fields.items()))
+        return f"concat('the row with the key ', left(to_json(named_struct({values})), {_SHOWN_CHARS}))"
 
     @property
     def shortened_values(self) -> str:

@@ -209,10 +209,13 @@ class Records:
         else:
             self._delete(f"step > {state.merged_after} AND step < {current._merge_recent(state).step}")
 
-    def store_implied(self) -> None:
-        """Store the records that the last state's base implies, and delete all earlier ones, so that none needs its batches."""
+    def store_implied(self, *, is_forced: bool = False) -> None:
+        """Store the records that the last state's base implies, and delete all earlier ones, so that none needs its batches.
+
+        If it `is_forced`, the records of a state without a base are rewritten too, which leaves no earlier state.
+        """
         state = self.states[0]
-        self._delete(f"step < {(self._rewrite(state) if state.base else state).first_step}")
+        self._delete(f"step < {(self._rewrite(state) if state.base or is_forced else state).first_step}")
 
     def _rewrite(self, state: State) -> State:
         """Append a copy of all current records, and return the state from which only that copy counts."""

@@ -1,0 +1,73 @@
+"""Give the sweeps all folders of a schema, including the superseded ones and those of the tables that a call leaves out."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Mapping
+from dataclasses import dataclass
+
+from pfspark.errors import PfsparkError
+from pfspark.query.syncs.sweeps import Sweeps
+from pfspark.query.syncs.sync_health import Health
+from pfspark.sync.control.health import sync_id
+from pfspark.sync.replicate.member import Shared
+from pfspark.sync.replicate.request import SchemaRequest
+from pfspark.sync.replicate.sweep import Sweeper, SweptFolder
+from pfspark.sync.store import SchemaFolders, TableFolder
+from pfspark.sync.table.remedies import Commands
+from pfspark.sync.table.state import moves
+from pfspark.sync.table.table_sync import reporting_failures
+
+logger = logging.getLogger(__name__)
+
+
+def sweep_after_call(request: SchemaRequest, shared: Shared, folders: SchemaFolders, last: Sweeps | None) -> tuple[Sweeps, bool]:
+    """Sweep a schema if that is due. Return what to remember, and whether any edit was submitted."""
+    schema = _Schema(request, shared)
+    return Sweeper(request.site, schema, shared.renew).run(schema.swept(folders), last)
+
+
+@dataclass(frozen=True)
+class _Schema:
+    request: SchemaRequest
+    shared: Shared
+
+    def swept(self, folders: SchemaFolders) -> dict[str, SweptFolder]:
+        """Return the folders of which the store has a replica."""
+        return {
+            name: SweptFolder(each.store, each.folder, each.superseded, is_left_out=not self.request.selects(name))
+            for name, each in folders.by_table.items()
+            if each.folder
+        }
+
+    def read(self) -> Mapping[str, SweptFolder]:
+        return self.swept(self.request.site.read_folders())
+
+    def describe(self, name: str) -> tuple[str, Commands]:
+        return self.request.schema.show(name), self.request.commands_for(name)
+
+    def delete_superseded(self) -> bool:
+        """Delete the superseded folders that this store has filled from a table which it still has.
+
+        A pass does so once the table has moved, but the table may be excluded, or its first pass held. No pass reads such a
+        folder again. The table's former records stay, because they tell its first pass what its users have changed.
+        """
+        site = self.request.site
+        with site.new_pass():
+            by_table = site.read_folders().by_table
+        own = {name: ids for name, each in by_table.items() if (ids := each.superseded_of(site.name))}
+        if spare := [each for name, ids in own.items() if self._has_former_table(name, by_table[name]) for each in ids]:
+            site.delete_folders(spare)
+        return bool(spare)
+
+    def _has_former_table(self, name: str, present: TableFolder) -> bool:
+        of_table = (each for each in self.shared.of_tables if self.request.schema.name_in(each.target).lower() == name)
+        return any(self._exists(each) for each in of_table if each.id != sync_id(present.store, each.target))
+
+    def _exists(self, table: Health) -> bool:
+        try:
+            with reporting_failures(f"Table {table.target} cannot be read"):
+                return moves.open_named(self.request.site, table.target) is not None
+        except PfsparkError as error:
+            logger.info("Keeping the superseded folder: %s", error)
+            return False
