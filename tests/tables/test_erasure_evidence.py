@@ -16,7 +16,7 @@ from pfspark.storage.recovery import content_files
 from pfspark.sync.table.rows.row_identity import RowIdentity
 from tests.support.lake_contents import in_any_file, in_bodies
 from tests.support.schemas import settle
-from tests.tables.test_erasure import HISTORY, LIMIT, PEOPLE, day, lake_of, start_erasing
+from tests.tables.test_erasure import PEOPLE, day, lake_of, start_erasing
 
 KEYS = {"t": "id", "mistake": "id"}
 
@@ -25,10 +25,10 @@ def create_during_outage(eu, us, **options):
     """Both sites create `t`. The table of US has another row, so its first pass over the folder of EU is held."""
     eu["t"].create(PEOPLE), us["t"].create(f"{PEOPLE} UNION ALL SELECT 100, 'only-us'")
     with eu.sites.unreachable("us"):
-        eu.lake.maintain(history=HISTORY), eu.replicate(keys=KEYS, erase_within=LIMIT)
+        eu.replicate(keys=KEYS)
     with eu.sites.unreachable("eu"):
-        us.lake.maintain(history=HISTORY), us.replicate(keys=KEYS)
-    us.replicate(**options), eu.replicate(**options), us.replicate(**options)
+        us.replicate(keys=KEYS)
+    us.replicate(**options), eu.replicate(**options)
 
 
 def pass_days(sites, *numbers, maintains=True, **options):
@@ -55,30 +55,27 @@ def test_rows_leave_a_superseded_folder_despite_a_wrong_clock_and_those_of_an_ex
         eu.replicate(exclude="mistake")
     for each in hosts:
         each["t"].sql("DELETE FROM $t WHERE id = 3")
-    pass_days(hosts, 4, 4, maintains=False, exclude="mistake")
-    reported = ["no site replicates it" in each.failed_check() for each in hosts]
-    if all(reported):
-        with day(4):
-            mend(eu, "mistake", "no site replicates it", "delete")
-    pass_days(hosts, 4, maintains=False, exclude="mistake")
-    with day(5.1):
+    pass_days(hosts, 12, maintains=False, exclude="mistake")
+    with day(12):
+        assert all("no site replicates it" in each.failed_check() for each in hosts)
+        mend(eu, "mistake", "no site replicates it", "delete")
+    pass_days(hosts, 12, maintains=False, exclude="mistake")
+    with day(13.1):
         eu.lake.maintain(), us.lake.maintain()
-        left = [in_bodies(lake_of(each), {"name-003", "name-004", "secret"}) for each in hosts]
-        assert (reported, left) == ([True] * 2, [{"name-004"}] * 2)
+        assert [in_bodies(lake_of(each), {"name-003", "name-004", "secret"}) for each in hosts] == [{"name-004"}] * 2
         assert not eu.problems and not eu.failed_check() and us.problems.keys() == {"t"}
-        us.decide(t="approve"), us.replicate(exclude="mistake"), eu.replicate(exclude="mistake")
-    assert eu["t"].rows() == us["t"].rows() and len(eu["t"].rows()) == 40 and eu["mistake"].rows() == [(1, "secret")]
 
 
 @pytest.mark.exhaustive
-def test_superseded_folder_leaves_after_a_merge(hosts):
+@pytest.mark.data_loss
+def test_held_table_is_merged_after_a_sweep_has_deleted_its_superseded_folder(hosts):
     eu, us = hosts
     create_during_outage(eu, us)
-    us.decide(t="approve"), settle(us, eu)
-    eu["t"].sql("DELETE FROM $t WHERE id = 3")
-    pass_days(hosts, 0, 4, 4, maintains=False), pass_days(hosts, 5.1)
-    assert [in_bodies(lake_of(each), {"name-003", "only-us"}) for each in hosts] == [{"only-us"}] * 2
-    assert not eu.problems | us.problems
+    pass_days([us, eu], 12, maintains=False), pass_days([us], 13.1)
+    assert not in_bodies(lake_of(us), {"only-us"})
+    with day(13.1):
+        us.decide(t="approve"), settle(us, eu)
+    assert eu["t"].rows() == us["t"].rows() and len(eu["t"].rows()) == 41 and not eu.problems | us.problems
 
 
 @pytest.mark.exhaustive
@@ -87,16 +84,13 @@ def test_superseded_folder_with_the_last_copy_of_a_table_is_reported_and_stays(h
     eu, us = hosts
     create_during_outage(eu, us, exclude="t")
     us.drop("t")
-    for number in 4, 31:
-        with day(number):
-            us.replicate(exclude="t"), eu.replicate(tables="t"), eu.lake.maintain()
-    assert in_bodies(lake_of(eu), {"only-us"}) and "no site replicates it" not in us.problems["t"]
-    with day(31):
+    with day(61):
+        eu.replicate(tables="t"), us.replicate(exclude="t"), eu.replicate()
+        assert "no site replicates it" not in us.problems["t"]
         mend(eu, "t", "that a site has sent before", "delete")
-        eu.replicate()
+        eu.replicate(), us.replicate(exclude="t"), eu.lake.maintain(), eu.replicate()
         assert "pfspark maintain" in eu.problems["t"]
-    pass_days([us], 31, maintains=False, exclude="t"), pass_days([eu], 31, 32.1, 39.2)
-    pass_days([eu], 39.2, maintains=False)
+    maintain_on(eu, 62.1, 93), pass_days([eu], 93, maintains=False)
     assert not in_bodies(lake_of(eu), {"only-us"}) and not eu.problems
 
 
@@ -172,16 +166,16 @@ def swept(copies):
     return a
 
 
-def maintain_on(table, *numbers):
+def maintain_on(site, *numbers):
     for number in numbers:
         with day(number):
-            table.lake.maintain()
+            site.lake.maintain()
 
 
 def overdue_on(table, number):
     with day(number):
         table.sync()
-        return "".join(each for each in table.lake.overdue(timedelta(days=1)) if "overdue" in each)
+        return "".join(each for each in table.lake.overdue(timedelta(0)) if "overdue for" in each)
 
 
 @pytest.mark.integration
