@@ -9,6 +9,7 @@ import pytest
 from deltalake import DeltaTable
 
 from pfspark.errors import LakeError
+from pfspark.maintenance import steps  # noqa: F401 - only loaded modules get the clock
 from pfspark.maintenance.rounds import run_maintenance_round
 from pfspark.storage.backends.local.compactor import LocalCompactor
 from pfspark.storage.backends.spark.writer import SparkWriter
