@@ -35,7 +35,7 @@ from pfspark.sync.replicate.member import GROUP, THREADS, Member, Outcome, Share
 from pfspark.sync.replicate.request import SchemaRequest
 from pfspark.sync.replicate.results import table_result
 from pfspark.sync.replicate.schema_sweep import sweep_after_call
-from pfspark.sync.table.checks.cross_check import OtherSites
+from pfspark.sync.table.checks.cross_check import CrossCheck
 from pfspark.sync.table.checks.next_pass import NotVerifiableError
 from pfspark.sync.table.checks.verification_log import record_verifications
 from pfspark.sync.table.remedies import as_problem
@@ -207,8 +207,8 @@ def _read_shared(request: SchemaRequest, snapshot: Snapshot, parent: Health, ren
     known = {each.id: each for each in sync_health.read(snapshot, org=site.org, store=site.name)}
     awaits_requests = request.options.watch or any(each.holds for each in known.values())
     last_requests = requests.last_of_each(snapshot) if awaits_requests else {}
-    other_sites = OtherSites(site, is_watching=request.options.watch)
-    return Shared(site, parent, known, last_requests, PendingHealth(site.tables), ClockWarnings(), renew, other_sites)
+    cross_check = CrossCheck(site, is_watching=request.options.watch)
+    return Shared(site, parent, known, last_requests, PendingHealth(site.tables), ClockWarnings(), renew, cross_check)
 
 
 def _give_sign_of_life(

@@ -32,7 +32,7 @@ from pfspark.sync.replicate.results import TableResult, table_result
 from pfspark.sync.store import Site
 from pfspark.sync.table.change_sets import generations
 from pfspark.sync.table.change_sets.listing import Folder, read_contents
-from pfspark.sync.table.checks.cross_check import OtherSites
+from pfspark.sync.table.checks.cross_check import CrossCheck
 from pfspark.sync.table.checks.verification import Verification, verify
 from pfspark.sync.table.comparing.comparison import equals_replicated
 from pfspark.sync.table.delta.history import History, read_histories
@@ -94,7 +94,7 @@ class Shared:
 
     `parent` is the schema's health. By the ID of each sync (a replicated table or schema) of this site, `known` has its health,
     and `requests` an administrator's last request to it. `pending` collects health rows for one commit, and `renew` extends the
-    lock on the schema. `other_sites` has the checksums with which the tables are compared.
+    lock on the schema. `cross_check` has the checksums with which the tables are compared.
     """
 
     site: Site
@@ -104,7 +104,7 @@ class Shared:
     pending: PendingHealth
     clock_warnings: ClockWarnings
     renew: Renew
-    other_sites: OtherSites
+    cross_check: CrossCheck
 
     @property
     def of_tables(self) -> list[Health]:
@@ -239,7 +239,7 @@ def make_pass(member: Member, shared: Shared) -> Outcome:
                 log.report(_waiting_for_first_rows(member))
             else:
                 run_pass(of_pass, Supervisor(log, renew, holds, shared.clock_warnings), observed)
-            log.facts = log.facts and shared.other_sites.check(holds.health, log.facts, member.folder, request.commands)
+            log.facts = log.facts and shared.cross_check.check(holds.health, log.facts, member.folder, request.commands)
         return log
 
     passes = RecordedPasses(request.store, recorder, run, request.options, shared.renew)

@@ -25,7 +25,7 @@ from pfspark.sync.control.health import read_health
 from pfspark.sync.control.holds import Holds
 from pfspark.sync.control.options import Counts, Options, Reports
 from pfspark.sync.control.supervision import supervise
-from pfspark.sync.table.checks.cross_check import OtherSites
+from pfspark.sync.table.checks.cross_check import CrossCheck
 from pfspark.sync.table.checks.verification import Verification, verify
 from pfspark.sync.table.checks.verification_log import record_verifications
 from pfspark.sync.table.delta import policies
@@ -63,8 +63,8 @@ def synchronize(request: Request, reports: Reports, sweep: Sweep) -> Counts:
                 with_options = replace(request, options=options)
                 observed = observe(with_options, unused_lookups.pop() if unused_lookups else store.current())
                 run_pass(with_options, Supervisor(log, renew, holds, clock_warnings), observed)
-                other_sites = OtherSites(store, is_watching=options.watch)
-                log.facts = log.facts and other_sites.check(holds.health, log.facts, observed.listing.folder, request.commands)
+                cross_check = CrossCheck(store, is_watching=options.watch)
+                log.facts = log.facts and cross_check.check(holds.health, log.facts, observed.listing.folder, request.commands)
                 log.report_differences()
                 log.sweeps = holds.health.sweeps
                 if not (options.dry_run or options.is_repair):

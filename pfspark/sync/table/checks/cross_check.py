@@ -6,29 +6,24 @@ the rows. A difference stays on record until a comparison finds none, or until a
 
 from __future__ import annotations
 
-import logging
 from collections import defaultdict
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from datetime import UTC, datetime
-from functools import partial
 from threading import Lock
 
 from pfspark.model.constants import MIN_TIME
 from pfspark.query.syncs import sync_health
 from pfspark.query.syncs.sync_health import Difference, Health, TableFacts, TableSum
-from pfspark.replication.hosts.access import PeerError, PostponedError, read_peer
-from pfspark.replication.hosts.peers import Peer
+from pfspark.sync.control.other_sites import syncs_of_others
 from pfspark.sync.store import AnyStore
 from pfspark.sync.table.change_sets.listing import Folder
 from pfspark.sync.table.remedies import Commands
-
-logger = logging.getLogger(__name__)
 
 Tables = Mapping[str, list[Health]]
 """One store's tables that have a checksum, by each of their `Health.folder_names`."""
 
 
-class OtherSites:
+class CrossCheck:
     """What the other stores have recorded about their tables. Each lake is read once, when a table first needs it."""
 
     def __init__(self, store: AnyStore, *, is_watching: bool) -> None:
@@ -41,7 +36,7 @@ class OtherSites:
         if facts.sum is None or facts.is_dropped or not (others := folder.replicas - {folder.store}):
             return facts.model_copy(update={"differences": {}})
         with self._lock:
-            self._by_store = dict(self._read()) if self._by_store is None else self._by_store
+            self._by_store = self._read() if self._by_store is None else self._by_store
         differences: dict[str, Difference] = {}
         for store in sorted(others & self._by_store.keys()):
             tables, earlier = self._by_store[store], facts.differences.get(store)
@@ -62,35 +57,14 @@ class OtherSites:
         verified = sync_health.read_verifications(self._store.tables.recent_snapshot(), [health]).get(health.id)
         return verified is not None and verified.problem is None and verified.at > difference.since
 
-    def _read(self) -> Iterator[tuple[str, Tables | None]]:
-        """Yield each store in service with its tables, or with None if its lake cannot be read."""
-        runner, org = self._store.runner, self._store.org
-        hosts = runner.last_head().hosts.get(org)
-        if hosts is None or len(hosts.stores_of(hosts.local)) > 1:
-            syncs = sync_health.read(self._store.tables.recent_snapshot(), org=org)
-            yield from ((store, _tables_of(store, syncs)) for store in {each.store for each in syncs})
-        if hosts is None:
-            return
-        for peer in (each for each in runner.peers(org) if not each.is_retired):
-            found = self._read_peer(peer)
-            yield from ((store, None if found is None else _tables_of(store, found)) for store in hosts.stores_of(peer.host))
-
-    def _read_peer(self, peer: Peer) -> list[Health] | None:
-        if not (peer.snapshot and peer.has_copies):
-            return None
-        read = partial(sync_health.read, peer.snapshot, org=peer.org)
-        try:
-            return read_peer(self._store.tables, peer, read, may_postpone=self._is_watching)
-        except PostponedError:
-            return None
-        except PeerError as error:
-            logger.warning("The tables cannot be compared with those of host %s: %s.", peer.host, error)
-            return None
+    def _read(self) -> dict[str, Tables | None]:
+        others = syncs_of_others(self._store, may_postpone=self._is_watching)
+        return {store: None if syncs is None else _tables_of(syncs) for store, syncs in others.items()}
 
 
-def _tables_of(store: str, syncs: list[Health]) -> Tables:
+def _tables_of(syncs: list[Health]) -> Tables:
     tables = defaultdict[str, list[Health]](list)
-    for each in (each for each in syncs if each.store == store and each.table and each.table.sum and not each.table.is_dropped):
+    for each in (each for each in syncs if each.table and each.table.sum and not each.table.is_dropped):
         for name in each.folder_names:
             tables[name].append(each)
     return tables

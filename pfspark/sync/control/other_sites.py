@@ -1,0 +1,49 @@
+"""Read what the other sites have recorded about their syncs."""
+
+from __future__ import annotations
+
+import logging
+from functools import partial
+
+from pydantic import ValidationError
+
+from pfspark.errors import LakeError
+from pfspark.query.syncs import sync_health
+from pfspark.query.syncs.sync_health import Health
+from pfspark.replication.hosts.access import PostponedError, read_peer
+from pfspark.replication.hosts.peers import Peer
+from pfspark.sync.store import AnyStore
+
+logger = logging.getLogger(__name__)
+
+
+def syncs_of_others(store: AnyStore, *, may_postpone: bool = False) -> dict[str, list[Health] | None]:
+    """Return the syncs of each other store in service, or None for one whose lake cannot be read.
+
+    A store of this lake that has no sync is left out. With `may_postpone`, a silent peer is awaited only briefly.
+    """
+    runner, org, found = store.runner, store.org, dict[str, list[Health] | None]()
+    hosts = runner.last_head().hosts.get(org)
+    if hosts is None or len(hosts.stores_of(hosts.local)) > 1:
+        local = sync_health.read(store.tables.recent_snapshot(), org=org)
+        found |= dict.fromkeys({each.store for each in local} - {store.name}, local)
+    if hosts:
+        for peer in (each for each in runner.peers(org) if not each.is_retired):
+            found |= dict.fromkeys(hosts.stores_of(peer.host), _syncs_of_peer(store, peer, may_postpone))
+    return {
+        name: syncs and [each for each in syncs if each.store == name]
+        for name, syncs in found.items()
+        if not (hosts and name in hosts.retired)
+    }
+
+
+def _syncs_of_peer(store: AnyStore, peer: Peer, may_postpone: bool) -> list[Health] | None:
+    if not (peer.snapshot and peer.has_copies):  # the rounds report that
+        return None
+    try:
+        return read_peer(store.tables, peer, partial(sync_health.read, peer.snapshot, org=peer.org), may_postpone=may_postpone)
+    except PostponedError:
+        return None
+    except (LakeError, ValidationError) as error:
+        logger.warning("The tables cannot be compared with those of host %s: %s", peer.host, error)
+        return None
