@@ -17,6 +17,8 @@ from deltalake import DeltaTable
 from pfspark import Lake
 from pfspark.lake.syncs import Syncs
 from pfspark.model.constants import ROW_BATCH
+from pfspark.query.syncs import sync_health
+from pfspark.query.syncs.sync_health import TableSum
 from pfspark.sync.table.delta import table_writes
 from tests.support.syncs import Killed, held, lake_with_stores
 from tests.support.templates import built_once
@@ -173,6 +175,11 @@ def appending_during_each_merge(copy: Copy, row: str) -> Iterator[list[int]]:
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(table_writes, "_run_merge", merge_and_append)
         yield keys
+
+
+def checksums(lake: Lake) -> dict[str, TableSum]:
+    """Return what a lake publishes about its tables for the other sites, by the path of each table's folder."""
+    return {each.folder: each.table.sum for each in sync_health.read(lake._context.tables.snapshot()) if each.table}
 
 
 def commits(*directories: Path) -> set[Path]:

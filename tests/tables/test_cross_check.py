@@ -2,11 +2,10 @@
 
 import pytest
 
-from pfspark.query.syncs import sync_health
 from pfspark.sync.table.planning.plan import Plan
 from tests.support.failures import arrivals
 from tests.support.schemas import assert_equal_without_problems
-from tests.support.table_sync import commits
+from tests.support.table_sync import checksums, commits
 from tests.tables.test_recovery import KEYED, numbered
 
 pytestmark = pytest.mark.data_loss
@@ -75,11 +74,8 @@ def test_held_and_left_out_rows_and_a_new_column_raise_no_alarm(hosts):
         us.replicate(exclude="spared", max_delete=1), us.replicate(tables="spared", delete=False), eu.replicate()
         assert "differs" not in eu.failed_check() + us.failed_check()
     assert us.held().keys() == {"held"} and len(us["spared"].rows()) == 8
-    sums = [
-        {each.folder: each.table.sum for each in sync_health.read(site.lake._context.tables.snapshot()) if each.table}
-        for site in hosts
-    ]
-    assert all(each.is_comparable(sums[1][folder]) for folder, each in sums[0].items()) and len(sums[0]) == 4
+    ours, theirs = (checksums(each.lake) for each in hosts)
+    assert len(ours) == 4 and all(each.is_comparable(theirs[folder]) for folder, each in ours.items())
 
 
 @pytest.mark.exhaustive

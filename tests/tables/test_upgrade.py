@@ -9,6 +9,9 @@ deletion of the view, which US has not pulled. It has not sent the deletion of t
 In `golden_holds`, the first copies of `orders` and of `visits`, which has no key, stand in for their records. US was killed after
 it had appended a visit. EU holds `rebuilt`, `overwritten` and `dropped`, and has approved the rebuild of `approved` since its
 last call. US holds the replacement of `replaced`, in which it has edited row 0.
+
+In `golden_pruned`, EU has deleted four rows of each table, updated the others and pruned the former versions. US has not pulled
+any of that.
 """
 
 import json
@@ -18,13 +21,14 @@ from contextlib import contextmanager
 
 import pytest
 
+from pfspark import Lake
 from pfspark.lake.syncs import Syncs
-from tests.support import golden_holds, golden_schemas, golden_tables, processes
+from tests.support import golden_holds, golden_pruned, golden_schemas, golden_tables, processes
 from tests.support.golden_holds import LARGE, LIMIT, LONG_VALUE
 from tests.support.golden_schemas import golden_schema
 from tests.support.golden_tables import RELEASE, golden_host, unpack
 from tests.support.syncs import held, problems
-from tests.support.table_sync import commits
+from tests.support.table_sync import checksums, commits
 
 pytestmark = pytest.mark.data_loss
 MERGED = {0: "wins", 2: "wins", 3: "unconfirmed", 4: "not pulled", 5: "not sent", 6: "unconfirmed", 7: "old", 8: "old"}
@@ -196,6 +200,26 @@ def test_property_that_only_an_earlier_release_has_copied_is_no_part_of_the_defi
         assert rebuild(golden_holds.numbered(7)) == ({"tuned": {"rows_sent": 1}}, {"tuned": {"rows_written": 1}})
         assert rebuild(f"SELECT *, 1 AS n FROM ({golden_holds.numbered(7)})")[1] == {"tuned": {"rows_written": 7}}
         assert properties() == before and before.keys() > {"delta.checkpointInterval", "delta.parquet.compression.codec"}
+
+
+@pytest.mark.exhaustive
+@pytest.mark.parametrize("is_rejoined", [False, True])
+def test_tables_of_an_earlier_release_get_equal_checksums_and_recover_without_its_notes(spark, tmp_path, is_rejoined):
+    unpack(tmp_path, golden_pruned.ARCHIVE)
+    if is_rejoined:
+        shutil.rmtree(tmp_path / "us")
+        declared = {"profile": "modern", "hosts": {each: {"lake": str(tmp_path / each)} for each in golden_schemas.HOSTS}}
+        with Lake.create(tmp_path / "us", spark) as lake:
+            lake.apply(declared, host="us", rejoin=True)
+    with golden_schema(spark, tmp_path, "eu") as eu, golden_schema(spark, tmp_path, "us") as us:
+        us.sql(*(f"INSERT INTO $s.{name} VALUES (10, 'us')" for name in golden_pruned.TABLES))
+        for _ in range(4 if is_rejoined else 1):
+            us.replicate(), eu.replicate()
+        assert eu.problems == us.problems == {} and eu.lake.table_conflicts("orders").isEmpty()
+        expected = dict.fromkeys(range(4, 10), "new") | {10: "us"}
+        assert all(values(site, name) == expected for site in (eu, us) for name in golden_pruned.TABLES)
+        ours, theirs = (checksums(site.lake) for site in (eu, us))
+        assert len(ours) == 2 and all(each.is_comparable(theirs[folder]) and each.rows == 7 for folder, each in ours.items())
 
 
 @pytest.fixture
