@@ -168,6 +168,12 @@ def conflicts(versions: DataFrame) -> DataFrame:
     return losers.where("not hash <=> winner.hash").select(*IDENTITY).distinct()
 
 
+@rule("key string, origin string, cn bigint")
+def undominated(versions: DataFrame) -> DataFrame:
+    """Return the winners and the losers."""
+    return _resolved(by_key(versions, are_keys_unique=False)).select("key", F.inline(heads())).select(*IDENTITY).distinct()
+
+
 def _is_survivor() -> Column:
     """Return whether the version in the columns `origin` and `cn` is undominated, given what is known about its key."""
     is_winner = F.expr("origin = winner.origin and cn = winner.cn")

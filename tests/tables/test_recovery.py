@@ -116,6 +116,24 @@ def test_row_that_a_restored_lake_has_sent_twice_is_deleted_once_and_for_all(spa
 
 
 @pytest.mark.exhaustive
+@pytest.mark.parametrize("is_restored_again", [False, True])
+def test_second_life_keeps_its_conflict_and_survives_another_restore(spark, tmp_path, is_restored_again):
+    with schemas(spark, tmp_path, "eu", "us", "ap") as (eu, us, ap):
+        eu["t"].create(numbered(2), KEYED), eu.replicate(), us.replicate(), ap.replicate()
+        snapshot = Snapshot(eu)
+        eu["t"].sql("INSERT INTO $t VALUES (2, 'first life')"), eu.replicate(), ap.replicate()
+        with eu.sites.unreachable("ap"):
+            snapshot.restore_machine()
+            eu["t"].sql("UPDATE $t SET v = 'second life'"), us["t"].sql("UPDATE $t SET v = 'us' WHERE id = 0")
+            eu.replicate(), us.replicate()
+            assert us["t"].conflicts() == [(0, "second life", "eu", False)]
+            snapshot.restore_machine() if is_restored_again else eu.replicate()
+        recover(eu, us, ap)
+        assert ap["t"].values() == {0: "us", 1: "second life", 2: "first life"}
+        assert ap["t"].conflicts() == [(0, "second life", "eu", False)]
+
+
+@pytest.mark.exhaustive
 def test_restored_lake_that_reads_no_peer_sends_nothing_that_its_table_has_received(hosts):
     eu, us = hosts
     eu["t"].create(numbered(3), {"pfspark.key": "id"}), eu.replicate(), us.replicate()

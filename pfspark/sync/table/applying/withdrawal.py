@@ -1,8 +1,10 @@
-"""End a fork of the table's own change sets, by withdrawing the branch that it has sent since its lake was restored.
+"""End a fork of the table's own change sets, by withdrawing all branches but the first.
 
-The table still has the edits of that branch. The recovery that follows sends them again, now that it knows the other branch.
+The table still has the edits that it has sent since its lake was restored. The recovery that follows sends them again, now that
+it knows the first branch. What the table does not show is posted again under a new writer: the versions that have lost a
+conflict, and any branch that another restore has undone.
 
-An empty change set closes the branch that stays. Its number is above those of both, and it names the range in between as
+An empty change set closes the branch that stays. Its number is above those of all, and it names the range in between as
 `withdrawn`. Each table whose cursor lies in that range then takes all change sets again, because it may have applied the wrong
 branch.
 """
@@ -13,8 +15,11 @@ import uuid
 from collections.abc import Sequence
 
 from pyspark.sql import DataFrame
+from pyspark.sql import functions as F
 
+from pfspark.rules import row_versions
 from pfspark.rules.change_sets import START
+from pfspark.rules.row_versions import or_empty
 from pfspark.sync.table.change_sets import batches, forks, generations, rewriting
 from pfspark.sync.table.change_sets.forks import Fork
 from pfspark.sync.table.change_sets.listing import Listing
@@ -43,18 +48,23 @@ def describe_fork(fork: Fork, commands: Commands) -> Notice:
 
 
 def withdraw(observed: Observation, fork: Fork) -> bool:
-    """Withdraw the table's branch of a fork in one commit. Return False if that is unknown, or the rest has not all arrived."""
-    listing = observed.listing
-    withdrawn = _branch_to_withdraw(observed, fork)
-    kept = sorted((each for each in fork.sets if each not in withdrawn), key=lambda each: each.number)
-    if not (withdrawn and _is_one_history(listing, fork, kept)):
+    """End a fork in one commit. Return False if some of its change sets have yet to arrive."""
+    listing, branches = observed.listing, fork.branches
+    # Whatever disagrees with an earlier withdrawal is a remnant of the withdrawn branch, or comes from this table.
+    closed = [each for each in branches if any(above == fork.number for one in each for above, _ in one.withdrawn)]
+    kept = min(closed or branches, key=lambda each: (each[-1].commit.micros, each[-1].number, each[-1].id))
+    withdrawn, others = [each for each in fork.sets if each not in kept], [each for each in branches if each != kept]
+    undone = [] if closed else [each for each in others if not _is_in_table(observed, fork, each)]
+    if not (withdrawn and all(_is_whole(listing, fork, each) for each in (kept, *undone))):
         return False
     end = max(observed.cursors.get(fork.writer, START), *(each.number for each in fork.sets)) + 1
     closing = _closing_manifest(kept, end, {(fork.number, end), *(one for each in withdrawn for one in each.withdrawn)})
     posts = [batches.posts(listing.lookup.evaluator.spark.range(0), closing)]
     if merged := [each for each in withdrawn if each.previous < fork.number and each in listing.complete]:
         posts.append(_part_before(listing, merged, fork.number))
-    _remember_overwrite(observed, withdrawn, kept)
+    for branch in others:
+        posts += _under_new_writer(listing, fork, branch, only_losers=branch not in undone)
+    _remember_overwrite(observed, [each for branch in others if branch not in undone for each in branch], kept)
     rewriting.post_instead(observed.request.store, listing, posts, withdrawn)
     return True
 
@@ -67,33 +77,45 @@ def _remember_overwrite(observed: Observation, withdrawn: Sequence[Manifest], ke
         observed.records.append(state.with_unsent(UnsentRebuild(micros=max(each.micros for each in overwrites))))
 
 
-def _branch_to_withdraw(observed: Observation, fork: Fork) -> list[Manifest]:
-    """Return the change sets whose edits the table can send again, or none.
-
-    A branch that an earlier withdrawal has kept stays. Otherwise the state names the table's branch. Without one, it is the
-    latest that ends with a commit of the table.
-    """
-    branches = fork.branches
-    for branch in branches:
-        if any(above == fork.number for each in branch for above, _ in each.withdrawn):
-            return [each for each in fork.sets if each not in branch]
-    token = observed.state.tokens.get(fork.writer) if observed.state else None
-    recorded = [branch for branch in branches if token in {link.token for each in branch for link in fork.links_of(each)}]
-    candidates = recorded or [each for each in branches if _is_from_table(observed, each[-1])]
-    return max(candidates, key=lambda each: each[-1].commit.version, default=[])
+def _is_in_table(observed: Observation, fork: Fork, branch: Sequence[Manifest]) -> bool:
+    """Return whether the table has the edits of a branch, according to its state or else to its history."""
+    table, token, last = observed.table, observed.state and observed.state.tokens.get(fork.writer), branch[-1].commit
+    if token in {link.token for each in branch for link in fork.links_of(each)}:
+        return True
+    return table is not None and table.with_history_of(last).history.match(last) is Match.SAME
 
 
-def _is_from_table(observed: Observation, manifest: Manifest) -> bool:
-    table = observed.table
-    return table is not None and table.with_history_of(manifest.commit).history.match(manifest.commit) is Match.SAME
-
-
-def _is_one_history(listing: Listing, fork: Fork, sets: Sequence[Manifest]) -> bool:
-    """Return whether some change sets agree, and continue the writer's from the fork without a gap."""
+def _is_whole(listing: Listing, fork: Fork, branch: Sequence[Manifest]) -> bool:
+    """Return whether the change sets of a branch agree, and lead from the fork to its end without a gap."""
     reached = fork.number
-    for each in sorted((each for each in sets if each in listing.complete), key=lambda each: each.previous):
+    for each in sorted((each for each in branch if each in listing.complete), key=lambda each: each.previous):
         reached = max(reached, each.number) if each.previous <= reached else reached
-    return bool(sets) and reached == sets[-1].number and not forks.find_forks(sets)
+    return reached == branch[-1].number and not forks.find_forks(branch)
+
+
+def _under_new_writer(listing: Listing, fork: Fork, branch: Sequence[Manifest], *, only_losers: bool) -> list[DataFrame]:
+    """Return the posts of a change set with the undominated versions of a branch, or with its losers, if there are any."""
+    evaluator, sets = listing.lookup.evaluator, [each for each in branch if each in listing.complete]
+    of_others = [each for each in listing.complete if each.writer != fork.writer]
+    if not sets or (only_losers and not of_others):
+        return []
+    schema = listing.schema([*sets, *of_others])
+    versions = batches.open_batches(listing, [*sets, *of_others], schema).versions()
+    heads = evaluator.run(row_versions.conflicts(versions.node) if only_losers else row_versions.undominated(versions.node))
+    wanted = heads.frame(evaluator.spark).where((F.col("origin") == fork.writer) & (F.col("cn") > fork.number))
+    if not (count := wanted.count()):
+        return []
+    last = sets[-1]
+    manifest = Manifest(
+        **last.model_dump(include={"number", "key", "commit", "generation"}), format=last.format, id=uuid.uuid4().hex,
+        writer=generations.new_writer(last.store), previous=START, versions=count, columns=schema.jsonValue(), source=last.id,
+        is_mixed=any(each.is_mixed or each.table_schema != schema for each in sets), approved=((START, last.number),),
+    )  # fmt: skip
+    rows = batches.open_batches(listing, sets, schema).with_values().join(wanted, [*row_versions.IDENTITY], "left_semi")
+    before_fork = F.struct(F.lit(fork.writer).alias("origin"), F.lit(fork.number).cast("bigint").alias("cn"))
+    return [
+        batches.posts(rows.withColumn("predecessors", F.array_append(or_empty(F.col("predecessors")), before_fork)), manifest)
+    ]
 
 
 def _closing_manifest(kept: Sequence[Manifest], number: int, withdrawn: set[tuple[int, int]]) -> Manifest:
