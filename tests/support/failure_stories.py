@@ -6,7 +6,6 @@ conflict.
 
 from __future__ import annotations
 
-from collections import Counter
 from dataclasses import dataclass, field
 
 from deltalake import DeltaTable
@@ -36,12 +35,15 @@ class Row:
 
 @dataclass(eq=False)
 class FailureStory:
+    """One table at all sites. Its copies `may_part` for a while once a restored site has sent a second history."""
+
     table: str
     has_key: bool
     has_feed: bool
     rows: dict[int, Row] = field(default_factory=dict)
     problems: dict[str, str | None] = field(default_factory=dict)
     events: int = 0
+    may_part: bool = False
     log: list[str] = field(default_factory=list)
     failures: list[str] = field(default_factory=list)
 
@@ -89,9 +91,10 @@ class FailureStory:
         earlier, problem = self.problems.get(site.host), (result or {}).get("problem")
         self.problems[site.host], shown = problem, dict(self.read(site))
         self.log.append(f"{site.host}: call {counts or ''} {(problem or '').partition(self.table)[2][:200]}")
-        if "differs" in (problem or ""):
+        if "differs" in (problem or "") and not self.may_part:
             self.fail(f"{site.host} reports a difference.")
-        if max(Counter(id for id, _ in self.read(site)).values(), default=1) > 1:
+        # Without a key, an update can arrive before the one that it follows, so only rest rules out two values of one ID.
+        if len({*self.read(site)}) < len(self.read(site)):
             self.fail(f"{site.host} has doubled rows: {self.read(site)}")
         for id, row in self.rows.items():
             positions = row.positions(shown.get(id)) if id in shown or (row.values[row.received][0] and shown) else []
@@ -110,7 +113,8 @@ class FailureStory:
             self.fail(f"Problems remain: {self.problems}")
         if any(self.read(each) != self.read(sites[0]) for each in sites):
             self.fail(f"The tables differ: { {each.host: self.read(each) for each in sites} }")
-        shown = dict(self.read(sites[0]))
+        if len(shown := dict(self.read(sites[0]))) < len(self.read(sites[0])):
+            self.fail(f"Rows are doubled: {self.read(sites[0])}")
         for id, row in self.rows.items():
             if max(row.positions(shown.get(id))) < row.kept:
                 self.fail(f"Row {id} is {shown.get(id)} instead of {row.values[row.kept][0]}.")

@@ -62,7 +62,7 @@ class Play:
     def sweep(self, *sites):
         """Erase all superseded values, which a new limit does at once."""
         self.note("sweep")
-        for each in sites:
+        for each in self.sites:
             each.lake.maintain(history=timedelta(days=7))
         self.call(sites[0], erase_within=timedelta(days=next(self.limits))), self.call(*sites[1:], sites[0])
 
@@ -105,8 +105,10 @@ class Play:
         self.earlier_events(self.last, 2), self.call(self.last)
         with self.victim.sites.unreachable(self.last.host):
             restore(snapshot), self.note(restore.__name__)
-            for each in self.stories if restore is Snapshot.restore_machine else ():
-                each.note_restored_machine(self.victim)
+            for each in self.stories:
+                each.may_part = each.events == 1
+                if restore is Snapshot.restore_machine:
+                    each.note_restored_machine(self.victim)
             self.later_events(self.victim), self.call(self.victim, self.first), self.check_waits(self.victim)
 
     def restored_lake(self):
@@ -144,11 +146,11 @@ class Play:
             self.later_events(self.first, self.victim), self.call(self.first, self.victim)
 
     def erasure_sweep(self):
+        """The victim makes no call during the sweep."""
         self.begin()
         self.earlier_events(self.victim, 1), self.call(self.victim, self.first)
         self.earlier_events(self.first, 2), self.call(self.first)
-        with self.victim.sites.unreachable(self.victim.host):
-            self.sweep(self.first, self.last), self.later_events(*self.sites)
+        self.sweep(self.first, self.last), self.later_events(*self.sites)
 
     def wrong_clock(self):
         self.begin()

@@ -127,7 +127,12 @@ def test_second_life_keeps_its_conflict_and_survives_another_restore(spark, tmp_
             eu["t"].sql("UPDATE $t SET v = 'second life'"), us["t"].sql("UPDATE $t SET v = 'us' WHERE id = 0")
             eu.replicate(), us.replicate()
             assert us["t"].conflicts() == [(0, "second life", "eu", False)]
-            snapshot.restore_machine() if is_restored_again else eu.replicate()
+            eu.replicate()
+        for _ in range(3 if is_restored_again else 0):  # the lakes catch up, but no call sends
+            for each in eu, us, ap:
+                each.lake.run(flush=True)
+        if is_restored_again:
+            snapshot.restore_machine()
         recover(eu, us, ap)
         assert ap["t"].values() == {0: "us", 1: "second life", 2: "first life"}
         assert ap["t"].conflicts() == [(0, "second life", "eu", False)]

@@ -86,8 +86,9 @@ def _standing(ours: TableSum, earlier: Difference | None, other: Health, store: 
 def _difference(ours: TableSum, theirs: TableSum, earlier: Difference | None, store: str, commands: Commands) -> Difference:
     """Describe that a table differs from that of another `store`. It has done so since any `earlier` finding."""
     problem = (
-        f"it differs from the table of site {store}, although both have applied the same changes. To find the wrong rows and "
-        f"their repair, go to each site and {commands.repeat('--verify')}"
+        f"it differs from the table of site {store}, although both have applied the same changes. If a verification finds "
+        f"nothing at either site, go to the one with the right rows and {commands.reseed()}. First, go to each site and "
+        f"{commands.repeat('--verify')}"
     )
     return Difference(
         since=earlier.since if earlier else datetime.now(UTC), problem=problem, writers=(ours.writer, theirs.writer)
