@@ -53,7 +53,7 @@ class FailureStory:
         self.rows = {id: Row([(None, site.host), ("first", site.host)], kept=1) for id in range(FIRST_ROWS)}
 
     def read(self, site: Schema) -> list[tuple[int, str]]:
-        if not ((path := site[self.table].path) / "_delta_log").exists():
+        if not ((path := site.path / self.table) / "_delta_log").exists():
             return []
         columns = DeltaTable(path).to_pyarrow_table(engine="datafusion").to_pydict()
         return sorted(zip(columns["id"], columns["v"], strict=True))
@@ -68,8 +68,9 @@ class FailureStory:
             {100 + self.events: value} | dict.fromkeys(present[:1]) | dict.fromkeys([*present[1:2], *present[2:][-2:]], value)
         )
         source = ", ".join(f"({id}, {repr(each) if each else 'NULL'})" for id, each in changes.items())
-        site[self.table].sql(
-            f"MERGE INTO $t AS t USING (SELECT * FROM VALUES {source} AS rows(id, v)) AS s ON t.id = s.id "
+        site.sites.spark.sql(  # the site's lake may be unreachable
+            f"MERGE INTO delta.`{site.path / self.table}` AS t "
+            f"USING (SELECT * FROM VALUES {source} AS rows(id, v)) AS s ON t.id = s.id "
             "WHEN MATCHED AND s.v IS NULL THEN DELETE WHEN MATCHED THEN UPDATE SET * WHEN NOT MATCHED THEN INSERT *"
         )
         for id, each in changes.items():
