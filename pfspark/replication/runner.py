@@ -243,9 +243,11 @@ class Runner:
         peers = (each for each in self._peers(self.last_head(), org) if not each.is_retired)
         return [each.host for each in peers if each.acknowledged < min(each.record.sent, round)]
 
-    def peers(self, org: str) -> list[Peer]:
-        """Read the ledgers of the other hosts."""
-        return self._peers(self.last_head(), org)
+    def recent_peers(self, org: str) -> list[Peer]:
+        """Return the other hosts for a read of tables that no round pins, which needs no new look at their ledgers."""
+        head = self.last_head()
+        with self.lock:
+            return [each for each in self.exchange.recent_peers(head) if each.org == org]
 
     def _peers(self, head: Head, org: str) -> list[Peer]:
         with self.lock:

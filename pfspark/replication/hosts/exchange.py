@@ -79,6 +79,8 @@ class Exchange:
         self._warnings: dict[tuple[str, str], set[str]] = {}
         self._outages: set[tuple[str, str]] = set()
         self._is_continuous = False
+        self._last_read: tuple[str, list[Peer]] | None = None
+        """The digest of this lake's last round when the peers were last read, and these peers."""
         self._is_large_pull: Check = lambda: False
         """Judges the peers as they were last read. A round reads them before it needs Spark."""
         tables.location.sessions.size_by(lambda: self._is_large_pull())
@@ -124,7 +126,12 @@ class Exchange:
             if not (peer.needs_pull and (peer.org, peer.host) in self._failures):  # only a pull can show that it has recovered
                 self._report(peer)
         self._is_large_pull = partial(pull_size.is_large, peers, runnable)
+        self._last_read = head.snapshot.row.digest, peers
         return peers
+
+    def recent_peers(self, head: Head) -> list[Peer]:
+        """Return the peers as they were last read, unless this lake has had a round since. Each flush ends with such a read."""
+        return self._last_read[1] if self._last_read and self._last_read[0] == head.snapshot.row.digest else self.peers(head)
 
     def _peers_of(self, org: str, peers: Iterable[Peer]) -> list[Peer]:
         """Return an organization's peers, with those that have failed recently marked as unreachable."""

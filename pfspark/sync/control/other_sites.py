@@ -28,7 +28,7 @@ def syncs_of_others(store: AnyStore, *, may_postpone: bool = False) -> dict[str,
         local = sync_health.read(store.tables.recent_snapshot(), org=org)
         found |= dict.fromkeys({each.store for each in local} - {store.name}, local)
     if hosts:
-        for peer in (each for each in runner.peers(org) if not each.is_retired):
+        for peer in (each for each in runner.recent_peers(org) if not each.is_retired):
             found |= dict.fromkeys(hosts.stores_of(peer.host), _syncs_of_peer(store, peer, may_postpone))
     return {
         name: syncs and [each for each in syncs if each.store == name]
