@@ -95,7 +95,8 @@ def test_peer_that_hangs_holds_up_no_other_and_is_logged_once(three_hosts_templa
             assert sites.bodies("PFS3", "/Sales") == named("old", "from redmond")
             with monkeypatch.context() as patch:
                 patch.setenv("PFSPARK_PEER_TIMEOUT", "3s")
-                assert not poll(sites, "tokyo") and not poll(sites, "tokyo")
+                # The outage takes one round, which finds out what Redmond has of Paris.
+                assert [bool(poll(sites, "tokyo")) for _ in range(4)].count(True) == 1
         assert any(poll(sites, "tokyo") or time.sleep(1) for _ in range(30))
         assert sites.bodies("PFS3", "/Sales") == named("old", "from redmond", "from paris")
     assert [each.split(" at ")[0] for each in caplog.messages] == ["Host paris is unreachable", "Host paris is reachable again."]
