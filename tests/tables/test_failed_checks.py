@@ -79,7 +79,7 @@ def test_write_that_cannot_be_checked_now_is_checked_by_the_next_pass(pair, monk
     a, b = pair
     a.sql("UPDATE $t SET v = 'a' WHERE id = 1"), a.send()
     with monkeypatch.context() as patch, pytest.raises(LakeError):
-        for check in "is_as_intended", "_compare_versions":
+        for check in "is_as_intended", "compare_versions":
             patch.setattr(confirmation, check, lambda *_, **__: b.spark.sql(failing("Permission denied")).collect())
         b.sync(progress=at_write(lambda: b.sql("INSERT INTO $t VALUES (10, 'b')"), after=True))
     assert b.send()["pulled"] == 1 and b.values() == OLD | {1: "a", 10: "b"}
