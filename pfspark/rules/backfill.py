@@ -223,9 +223,11 @@ def preferring(source_ranges: DataFrame, *, peers: DataFrame) -> DataFrame:
     preferred, others = (source_ranges.join(peers, by_peer, how) for how in ("left_semi", "left_anti"))
     reported, empty = (preferred.where(F.col("entry") == each) for each in (Entry.REPORTED, Entry.EMPTY))
     offered = cnset.subtract(reported, empty, (*REPLICA_ORIGIN_KEY, "peer")).drop("peer")
+    # Subtraction also merges adjacent ranges, so it is limited to the replicas that have such peers.
+    yielding, unaffected = (others.join(peers, list(REPLICA_KEY), how) for how in ("left_semi", "left_anti"))
     keys = [name for name in source_ranges.columns if name not in ("cn_min", "cn_max")]
-    taken = others.select(*keys).distinct().join(offered, list(REPLICA_ORIGIN_KEY))
-    return preferred.unionByName(cnset.subtract(others, taken, keys)).select(*source_ranges.columns)
+    taken = yielding.select(*keys).distinct().join(offered, list(REPLICA_ORIGIN_KEY))
+    return preferred.unionByName(unaffected).unionByName(cnset.subtract(yielding, taken, keys)).select(*source_ranges.columns)
 
 
 @rule("source_ranges", needs=("source_ranges", "peers"), inline=True)
