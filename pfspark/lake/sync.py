@@ -254,7 +254,7 @@ class Sync:
         from pfspark.sync.control.supervision import delegate_reset, starting
         from pfspark.sync.replicate.table_sweep import sweep_after_pass
         from pfspark.sync.table.delta.keys import key_names
-        from pfspark.sync.table.delta.user_table import TableName
+        from pfspark.sync.table.delta.names import TableName
         from pfspark.sync.table.remedies import Commands, as_argument
         from pfspark.sync.table.request import Request
         from pfspark.sync.table.table_sync import synchronize, verify_table

@@ -8,7 +8,7 @@ from pfspark.errors import LakeError, RefusedError
 from pfspark.sync.table.applying import confirmation
 from pfspark.sync.table.delta import policies
 from pfspark.sync.table.delta.fallbacks import try_read
-from pfspark.sync.table.delta.user_table import TableName
+from pfspark.sync.table.delta.names import TableName
 from tests.support.table_sync import OLD, at_write
 
 pytestmark = [pytest.mark.integration, pytest.mark.data_loss]

@@ -12,7 +12,8 @@ from pfspark.spark.execution.small import shared_child_session
 from pfspark.spark.runtime.tuning import BULK_SETTINGS
 from pfspark.sync.table.delta import table_writes
 from pfspark.sync.table.delta.history import MARKER_PREFIX
-from pfspark.sync.table.delta.user_table import TableName, read_table
+from pfspark.sync.table.delta.names import TableName
+from pfspark.sync.table.delta.view import TableView
 from pfspark.sync.table.rows.key_filter import KeyFilter
 from pfspark.sync.table.rows.row_identity import RowIdentity
 from tests.support.hosts import TWO, Sites, declaration
@@ -44,7 +45,7 @@ def test_write_checks_only_matching_rows_with_all_optimizer_rules(spark, tmp_pat
     session, name = shared_child_session(spark, BULK_SETTINGS), f"delta.`{tmp_path}`"
     session.sql(f"CREATE TABLE {name} (id INT NOT NULL, v STRING NOT NULL) USING delta")
     session.sql(f"INSERT INTO {name} SELECT id, 'old' FROM range(0, 3, 1, 1)")
-    table = replace(read_table(session, TableName("t", name, str(tmp_path))), spark=session)
+    table = replace(TableView.read(session, TableName("t", name, str(tmp_path))), spark=session)
     identity = RowIdentity(table.schema, ("id",))
     [expected] = table.rows().where("c0 = 1").selectExpr(identity.hash).first()
     rows = f"VALUES ('1', {expected}L, false, 1, 'new'), ('5', NULL, false, 5, 'new') AS w(key, expected, is_removal, c0, c1)"

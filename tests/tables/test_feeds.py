@@ -7,7 +7,8 @@ from deltalake import DeltaTable
 
 from pfspark.spark.runtime.tuning import BULK_ROWS
 from pfspark.sync.table.comparing import inputs
-from pfspark.sync.table.delta.user_table import TableName, read_table
+from pfspark.sync.table.delta.names import TableName
+from pfspark.sync.table.delta.view import TableView
 from tests.support.managed_tables import hiding_files
 from tests.support.table_sync import FEED, forget_logs, session_setting
 
@@ -127,7 +128,7 @@ def test_overwrite_is_recognized_by_the_rows_that_remain(copies, spark):
     a.sql("CREATE TABLE $t USING delta PARTITIONED BY (day) AS SELECT 1 AS v, int(id) AS day FROM range(3)")
 
     def last_commit():
-        table = read_table(spark, TableName("t", a.name, str(a.path)))
+        table = TableView.read(spark, TableName("t", a.name, str(a.path)))
         return table.is_overwritten_by(table.history.commits[0]), table.history.commits[0].bypasses_feed
 
     with session_setting(spark, OVERWRITE_MODE, "dynamic"):

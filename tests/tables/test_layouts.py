@@ -7,7 +7,7 @@ from pyspark.sql.types import GeometryType, StructField, StructType
 
 from pfspark.errors import RefusedError, UsageError
 from pfspark.sync.table.delta import policies
-from pfspark.sync.table.delta.user_table import TableName
+from pfspark.sync.table.delta.names import TableName
 from pfspark.sync.table.rows import columns
 from tests.support.table_sync import OLD, Copy, appending_during_each_merge
 from tests.support.thresholds import at_any_size

@@ -104,13 +104,13 @@ def test_append_that_survives_a_replacement_is_an_edit(copies, key, monkeypatch)
 def test_automatic_clustering_stays_through_a_replacement(copies, monkeypatch):
     """This Spark cannot parse CLUSTER BY AUTO, so the test looks at the statement."""
     a, b, _ = copies
-    read_detail, statements = user_table._read_detail, []
+    read_detail, statements = user_table.read_detail, []
 
     def with_automatic_clustering(spark, name):
         detail = read_detail(spark, name)
         return detail.model_copy(update={"clusters_automatically": bool(detail.clustering_columns)})
 
-    monkeypatch.setattr(user_table, "_read_detail", with_automatic_clustering)
+    monkeypatch.setattr(user_table, "read_detail", with_automatic_clustering)
     b.sql("CREATE TABLE $t (id INT, v STRING) USING delta CLUSTER BY (id)"), a.send(key="id"), b.sync()
     a.create("SELECT 1 AS id, 2 AS w", verb="CREATE OR REPLACE").send(reseed=True)
     monkeypatch.setattr(layout_changes, "first_failure", lambda _spark, *given: statements.extend(given))

@@ -10,7 +10,7 @@ from pfspark.errors import OtherWriterError, RefusedError, UsageError
 from pfspark.lake.syncs import Syncs
 from pfspark.spark import connect
 from pfspark.sync.replicate import call, schema_sync
-from pfspark.sync.table.planning import plan
+from pfspark.sync.table.delta import layouts
 from tests.support.clocks import clock_ahead
 from tests.support.schemas import schemas, settle
 from tests.support.syncs import held, watching
@@ -260,14 +260,14 @@ def test_what_this_spark_cannot_create_is_reported(copies, monkeypatch):
     a, b, _ = copies
     a.sql("ALTER TABLE $t ADD CONSTRAINT known CHECK (id >= 0)")
 
-    def with_unknown_parts(table, read_layout=plan.read_layout):
+    def with_unknown_parts(table, read_layout=layouts.read_layout):
         layout = read_layout(table)
         columns = {"v": {"default": "'x') USING parquet --", "comment": "kept"}}
         return layout.model_validate(
             layout.model_dump() | {"properties": layout.properties | {"delta.targetFileSize": "1gb"}, "columns": columns}
         )
 
-    monkeypatch.setattr(plan, "read_layout", with_unknown_parts)
+    monkeypatch.setattr(layouts, "read_layout", with_unknown_parts)
     a.send(key="id")
     assert (
         b.sync() == {"pushed": 10, "unkept": 2}

@@ -9,7 +9,8 @@ from uuid import uuid4
 import pytest
 
 from pfspark.sync.table import table_pass
-from pfspark.sync.table.delta.user_table import TableName, read_table
+from pfspark.sync.table.delta.names import TableName
+from pfspark.sync.table.delta.view import TableView
 from tests.support.schemas import schemas, settle
 from tests.support.syncs import Killed
 from tests.support.table_sync import FEED, MAPPING, kill, session_setting
@@ -190,7 +191,7 @@ def test_overwrite_of_a_partition_is_no_rebuild(spark):
     with session_setting(spark, OVERWRITE_MODE, "dynamic"):
         writer.saveAsTable(name), spark.sql(f"INSERT OVERWRITE {name} VALUES (1, 1)")
     writer.option("replaceWhere", "day = 1").saveAsTable(name)
-    table = read_table(spark, TableName(name, name, None))
+    table = TableView.read(spark, TableName(name, name, None))
     assert [table.is_overwritten_by(each) for each in table.history.after(0)][::-1] == [True, False, False, False]
     spark.sql(f"DROP TABLE {name}")
 

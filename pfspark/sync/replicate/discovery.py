@@ -23,7 +23,7 @@ from pfspark.storage.failures import SPARK_ERRORS, error_text, is_missing, read_
 from pfspark.storage.rounds.ledger import LEDGER
 from pfspark.storage.sidecars.sidecar_files import SCRATCH_PREFIX
 from pfspark.storage.tables import Tables
-from pfspark.sync.table.delta.user_table import EXACT_PATHS, TableName
+from pfspark.sync.table.delta.names import EXACT_PATHS, TableName
 
 
 @dataclass(frozen=True)

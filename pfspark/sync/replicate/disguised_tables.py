@@ -10,7 +10,7 @@ from difflib import get_close_matches
 from pfspark.errors import PfsparkError
 from pfspark.query.syncs.call_limits import matches
 from pfspark.sync.replicate.request import SchemaRequest
-from pfspark.sync.table.delta.user_table import open_table
+from pfspark.sync.table.delta.view import TableView
 from pfspark.sync.table.table_sync import reporting_failures
 
 logger = logging.getLogger(__name__)
@@ -40,7 +40,7 @@ def ids_of_excluded(request: SchemaRequest, local: Mapping[str, str]) -> dict[st
     for name in (each for each in local if glob.escape(each) in request.permissions.limits.exclude):
         try:
             with reporting_failures(f"Table {request.schema.show(name)} cannot be read"):
-                table = open_table(request.site.tables.spark, request.schema.table(local[name]))
+                table = TableView.find(request.site.tables.spark, request.schema.table(local[name]))
         except PfsparkError as error:  # that may be why it is excluded
             logger.info("The excluded table %s is known only by its name: %s", name, error)
         else:

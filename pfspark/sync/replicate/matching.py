@@ -21,7 +21,8 @@ from pfspark.sync.replicate.missing_schema import may_have_existed
 from pfspark.sync.replicate.request import SchemaRequest
 from pfspark.sync.replicate.results import table_result
 from pfspark.sync.store import TableFolder
-from pfspark.sync.table.delta.user_table import NotDeltaError, open_table
+from pfspark.sync.table.delta.names import NotDeltaError
+from pfspark.sync.table.delta.view import TableView
 from pfspark.sync.table.remedies import completing_errors
 from pfspark.sync.table.request import Request
 from pfspark.sync.table.table_sync import reporting_failures
@@ -170,7 +171,7 @@ def _examine(request: SchemaRequest, name: str, excluded: Mapping[str, str], res
     try:
         with completing_errors(shown, request.commands_for(name.lower())), reporting_failures(f"Table {shown} cannot be read"):
             try:
-                if (table := open_table(request.site.tables.spark, request.schema.table(name))) is None:
+                if (table := TableView.find(request.site.tables.spark, request.schema.table(name))) is None:
                     result.ignored[name] = "It is not a Delta table."
                 elif table.detail.id in excluded and not request.permissions.names_exactly(name.lower()):
                     result.ignored[name] = (

@@ -36,7 +36,7 @@ from pfspark.sync.table.checks.cross_check import CrossCheck
 from pfspark.sync.table.checks.verification import Verification, verify
 from pfspark.sync.table.comparing.comparison import equals_replicated
 from pfspark.sync.table.delta.history import History, read_histories
-from pfspark.sync.table.delta.user_table import UserTable
+from pfspark.sync.table.delta.view import TableView
 from pfspark.sync.table.life import Action
 from pfspark.sync.table.life.observation import Observation, Progress, is_behind, observe, observe_table, position_of
 from pfspark.sync.table.life.ruling import rule_on_table
@@ -191,7 +191,7 @@ def _read_histories(site: Site, tables: Sequence[str], pool: ThreadPoolExecutor)
 
 def _try_to_observe_table(
     request: Request, records: Records, history: History | None
-) -> tuple[UserTable | None, Progress] | None:
+) -> tuple[TableView | None, Progress] | None:
     """Open a table and find how far its last pass has come, or return None if that fails.
 
     The error is only logged, because the table's own pass will meet it again and record it.

@@ -25,7 +25,8 @@ from pfspark.sync.replicate.member import Shared
 from pfspark.sync.replicate.permissions import Permissions, after_call
 from pfspark.sync.replicate.request import SchemaRequest
 from pfspark.sync.store import SchemaFolders
-from pfspark.sync.table.delta.user_table import NotDeltaError, open_table
+from pfspark.sync.table.delta.names import NotDeltaError
+from pfspark.sync.table.delta.view import TableView
 from pfspark.sync.table.state.pass_state import State
 from pfspark.sync.table.state.records import read_all_records
 from pfspark.sync.table.table_sync import reporting_failures
@@ -130,7 +131,7 @@ def _existed_at(request: SchemaRequest, name: str, at: datetime) -> bool:
     """Return whether a name is that of a Delta table with a commit from before a time. One that cannot be read counts."""
     try:
         with reporting_failures(f"Table {request.schema.show(name)} cannot be read"):
-            table = open_table(request.site.tables.spark, request.schema.table(name))
+            table = TableView.find(request.site.tables.spark, request.schema.table(name))
             return table is not None and table.with_history_from(0).history.commits[-1].commit.micros < to_micros(at)
     except PfsparkError as error:
         logger.info("Cannot tell whether earlier calls have left out %s: %s", name, error)

@@ -14,7 +14,8 @@ from pfspark.storage import locations
 from pfspark.sync.switchover.sites import LakeView, Report
 from pfspark.sync.table.change_sets import generations
 from pfspark.sync.table.delta.history import Match
-from pfspark.sync.table.delta.user_table import NotDeltaError, TableName, UserTable, open_table
+from pfspark.sync.table.delta.names import NotDeltaError, TableName
+from pfspark.sync.table.delta.view import TableView
 from pfspark.sync.table.life import Change
 from pfspark.sync.table.life.identity import find_change
 from pfspark.sync.table.state.pass_state import State
@@ -100,11 +101,11 @@ class AwaitedTable:
             return f"{cause} This site excludes it. Replicate it, or name the other tables."
         return f"{cause} It is reported here as {report.explanation}" if report.problems else f"{cause} {remedy}"
 
-    def _open(self) -> UserTable | None:
+    def _open(self) -> TableView | None:
         target, state = self.health.target, self.report.confirmed
         name = TableName(self.name, target, locations.resolve_table(self._spark, target)[1])
         try:
-            return open_table(self._spark, name, state.known_table if state else None)
+            return TableView.find(self._spark, name, state.known_table if state else None)
         except NotDeltaError:  # a view or a table of another format has no commits
             return None
 
@@ -115,7 +116,7 @@ class AwaitedTable:
             return None
         return state if state.has_sent_all_edits and not state.is_retired else None
 
-    def _add_goal(self, table: UserTable | None) -> None:
+    def _add_goal(self, table: TableView | None) -> None:
         """Make the last state a goal if it includes the awaited commits. `table` must have been opened after it was read."""
         if table is None or (state := self._candidate()) is None or state.commit is None:
             return
@@ -130,13 +131,13 @@ class AwaitedTable:
                 self.goals[lineage(state)] = state
 
 
-def is_state_of(table: UserTable, state: State) -> bool:
+def is_state_of(table: TableView, state: State) -> bool:
     """Return whether a state describes a version in this table's log. The history must reach back to that version."""
     assert state.commit is not None
     return find_change(table, state, table.history.after(state.commit.version)).change in _CONTINUING_LOG
 
 
-def _continues(table: UserTable, earlier: UserTable) -> bool:
+def _continues(table: TableView, earlier: TableView) -> bool:
     """Return whether a table has the log of an `earlier` one. CREATE OR REPLACE keeps the log, but can change the ID."""
     match = table.with_history_of(earlier.commit).history.match(earlier.commit)
     return match is Match.SAME or (match is Match.UNKNOWN and table.detail.id == earlier.detail.id)

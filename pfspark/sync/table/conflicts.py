@@ -50,6 +50,11 @@ class Conflicts:
     versions: Relation
     losers: Relation
 
+    @property
+    def identity(self) -> RowIdentity:
+        """The expressions for the key and the hash of a row in `schema`."""
+        return RowIdentity(self.schema, self.listing.key or ())
+
     @cached_property
     def contested(self) -> Relation:
         """The `row_versions.CONTESTED` keys that have a loser, materialized."""

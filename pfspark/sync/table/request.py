@@ -12,7 +12,7 @@ from pfspark.sync.store import Store
 from pfspark.sync.table.change_sets.generations import Generation
 from pfspark.sync.table.change_sets.listing import Folder
 from pfspark.sync.table.delta.history import MARKER_PREFIX, Commit
-from pfspark.sync.table.delta.user_table import TableName
+from pfspark.sync.table.delta.names import TableName
 from pfspark.sync.table.remedies import Commands
 
 

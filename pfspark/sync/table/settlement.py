@@ -40,7 +40,7 @@ def settle(store: Store, conflicts: Conflicts, keep: Side, where: str | None) ->
         UsageError: If the condition is invalid.
         RefusedError: If losers are to be kept, and one key has several that differ. Also if the lake was rolled back.
     """
-    evaluator, listing = conflicts.listing.lookup.evaluator, conflicts.listing
+    evaluator = conflicts.listing.lookup.evaluator
     if (selected := conflicts.selected(where)).is_empty:
         return 0
     if keep is Side.LOSER:
@@ -49,7 +49,7 @@ def settle(store: Store, conflicts: Conflicts, keep: Side, where: str | None) ->
         raise RefusedError("The lake was rolled back, and has not recovered yet. Nothing was changed. Replicate first.")
     chosen = evaluator.run(row_conflicts.chosen_versions(conflicts.contested.node, selected=selected.node, keep=keep))
     manifest = _manifest(conflicts, chosen.estimated_rows)
-    rows = _as_stored(conflicts.rows_of(chosen), RowIdentity(conflicts.schema, listing.key or ()))
+    rows = _as_stored(conflicts.rows_of(chosen), conflicts.identity)
     versions = row_conflicts.as_settling_versions(
         rows.join(for_join(evaluator.spark, chosen), "key"),
         writer=manifest.writer, number=manifest.number, micros=manifest.commit.micros, keep=keep,
@@ -68,7 +68,7 @@ def _require_one_loser(conflicts: Conflicts, selected: Relation) -> None:
     evaluator = conflicts.listing.lookup.evaluator
     if (keys := evaluator.run(row_conflicts.with_several_losers(selected.node))).is_empty:
         return
-    name = RowIdentity(conflicts.schema, conflicts.listing.key or ()).name
+    name = conflicts.identity.name
     examples = evaluator.sized_dataframe(keys).orderBy("key").limit(EXAMPLES).selectExpr(name).collect()
     raise RefusedError(
         f"Cannot keep the loser of {counted(keys.estimated_rows, 'row')}, because several versions have lost: "

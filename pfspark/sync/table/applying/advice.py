@@ -9,8 +9,10 @@ from pyspark.sql import functions as F
 from pfspark.model.command_lines import run, run_sql
 from pfspark.rules.row_decisions import Situation
 from pfspark.sync.table.delta import log_files, schema_changes
+from pfspark.sync.table.delta.details import CHANGE_FEED, COLUMN_MAPPING
 from pfspark.sync.table.delta.layouts import Layout
-from pfspark.sync.table.delta.user_table import CHANGE_FEED, COLUMN_MAPPING, TableName, UserTable
+from pfspark.sync.table.delta.names import TableName
+from pfspark.sync.table.delta.view import TableView
 from pfspark.sync.table.planning.plan import Plan
 from pfspark.sync.table.rows import columns
 
@@ -70,14 +72,14 @@ def advise_identity(plan: Plan) -> None:
     stores = sorted(plan.observed.listing.folder.replicas)
     if len(stores) < 2 or plan.observed.listing.folder.store not in stores:
         return
-    if (of_columns := log_files.column_metadata(table)) is None:
+    if (metadata := table.logged_metadata(field.name)) is None:
         logger.warning(
             "Table %s has an identity column, and its catalog does not show which. If it is the key %s, give each site another "
             "START WITH and the same INCREMENT BY. Otherwise unrelated rows replace each other. For details, %s.",
             table.name.shown, field.name, run("docs", "table-sync"),
         )  # fmt: skip
         return
-    if log_files.IDENTITY_STEP not in (metadata := of_columns.get(field.name, {})):
+    if log_files.IDENTITY_STEP not in metadata:
         return
     start, step = metadata[log_files.IDENTITY_START], metadata[log_files.IDENTITY_STEP]
     position = stores.index(plan.observed.listing.folder.store) + 1
@@ -96,7 +98,7 @@ def advise_identity(plan: Plan) -> None:
     )  # fmt: skip
 
 
-def _highest(table: UserTable, name: str) -> int:
+def _highest(table: TableView, name: str) -> int:
     """Return the highest value of an integer column, or 0 if it has no positive one."""
     # `rows()` has the columns under internal names, in the order of the schema.
     value = columns.value_names(table.schema)[table.schema.names.index(name)]

@@ -22,7 +22,7 @@ from pfspark.sync.table.comparing.decisions import Decisions
 from pfspark.sync.table.delta.fallbacks import try_read
 from pfspark.sync.table.delta.history import LoggedCommit
 from pfspark.sync.table.delta.keyless import NewKeys
-from pfspark.sync.table.delta.user_table import UserTable
+from pfspark.sync.table.delta.view import TableView
 from pfspark.sync.table.delta.write_errors import TableChangedError
 from pfspark.sync.table.planning.plan import Plan
 from pfspark.sync.table.rows.checksums import Checksum
@@ -64,14 +64,14 @@ def _describes_its_commit(plan: Plan) -> bool:
     return plan.situation is Situation.ROUTINE and is_stored and not has_later_pass
 
 
-def concurrent_edits(table: UserTable, intended: State, written: int) -> list[LoggedCommit]:
+def concurrent_edits(table: TableView, intended: State, written: int) -> list[LoggedCommit]:
     """Return the commits in which users have changed rows between the pass's read and the version that it has `written`."""
     # A pass that creates or replaces the table records no commit, but its intention has the version that the write follows.
     read = intended.commit.version if intended.commit else intended.intention.after if intended.intention else written
     return [each for each in table.history.after(read) if each.changes_rows and each.commit.version < written]
 
 
-def compare_versions(table: UserTable, records: Records, intended: State, written: int, *, reads_earlier: bool) -> Relation:
+def compare_versions(table: TableView, records: Records, intended: State, written: int, *, reads_earlier: bool) -> Relation:
     """Compare all rows of the `written` version with the intended records, and return corrected records for the altered ones.
 
     Users may have changed rows between the pass's read and its write. With `reads_earlier`, the version that was read and the one

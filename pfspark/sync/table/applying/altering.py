@@ -15,7 +15,7 @@ from pfspark.sync.table.delta import constraints, layout_changes, layouts
 from pfspark.sync.table.delta.constraints import Violation
 from pfspark.sync.table.delta.layout_changes import Omission
 from pfspark.sync.table.delta.layouts import Layout, is_followed
-from pfspark.sync.table.delta.user_table import UserTable
+from pfspark.sync.table.delta.view import TableView
 from pfspark.sync.table.notices import Notice, PassLog
 from pfspark.sync.table.planning.layout_source import Alteration, plan_alteration
 from pfspark.sync.table.planning.plan import Plan
@@ -53,7 +53,7 @@ def add_parts(plan: Plan, state: State, log: PassLog) -> State:
     """
     assert plan.alteration is not None
     table, schema = read_written_table(plan.observed, state), plan.columns.schema
-    alteration = plan_alteration(layouts.read_layout(table), plan.alteration.source, plan.alteration.inherited, schema)
+    alteration = plan_alteration(table.layout(), plan.alteration.source, plan.alteration.inherited, schema)
     describe = describe_table(table.name.sql)
     omitted, failed = [*_untrusted(alteration, plan)], dict[str, Notice]()
     for each in layout_changes.change_layout(table, alteration.current, alteration.wanted):
@@ -76,7 +76,7 @@ def _untrusted(alteration: Alteration, plan: Plan) -> Iterator[str]:
     yield from layouts.trusted(Layout().with_parts(new), plan.columns.schema)[1]
 
 
-def _violation(table: UserTable, alteration: Alteration, omission: Omission, plan: Plan) -> Violation | None:
+def _violation(table: TableView, alteration: Alteration, omission: Omission, plan: Plan) -> Violation | None:
     """Return how the table's rows violate a constraint that it has refused, or None if the refusal has another cause."""
     required = constraints.of_layout(alteration.wanted), constraints.of_required_columns(alteration.wanted)
     refused = [each for kind in required for each in kind if each.part == omission.part]

@@ -12,7 +12,7 @@ from pfspark.sync.table.applying.altered_rows import compare_versions, concurren
 from pfspark.sync.table.applying.write_check import is_as_intended
 from pfspark.sync.table.delta.fallbacks import try_read
 from pfspark.sync.table.delta.history import Commit, LoggedCommit
-from pfspark.sync.table.delta.user_table import UserTable
+from pfspark.sync.table.delta.view import TableView
 from pfspark.sync.table.remedies import Commands
 from pfspark.sync.table.rows.key_filter import KeyFilter
 from pfspark.sync.table.state.pass_state import State
@@ -30,7 +30,7 @@ class Confirmation:
 
 
 def confirm(
-    table: UserTable, records: Records, intended: State, write: LoggedCommit, keys: KeyFilter, commands: Commands
+    table: TableView, records: Records, intended: State, write: LoggedCommit, keys: KeyFilter, commands: Commands
 ) -> Confirmation:
     """Check the commit `write` that the sync has made to the table, and return the state to store for it. Nothing is written.
 
@@ -51,7 +51,7 @@ def confirm(
     return Confirmation(state.with_altered_rows(tally_with(records, intended, altered)), altered)
 
 
-def _described_commit(table: UserTable, intended: State, write: LoggedCommit) -> Commit:
+def _described_commit(table: TableView, intended: State, write: LoggedCommit) -> Commit:
     """Return the latest commit of the table that the new records describe, after which the next pass looks for edits.
 
     Starting from the version that the pass has read, this skips the sync's own write and commits that change no rows, so that the
@@ -67,7 +67,7 @@ def _described_commit(table: UserTable, intended: State, write: LoggedCommit) ->
 
 
 def _altered_records(
-    table: UserTable, records: Records, intended: State, write: LoggedCommit, keys: KeyFilter, commands: Commands
+    table: TableView, records: Records, intended: State, write: LoggedCommit, keys: KeyFilter, commands: Commands
 ) -> Relation | None:
     """Return corrected records for the rows that the write has stored with other values than intended.
 

@@ -11,7 +11,7 @@ from pfspark.sync.files.mounts import Mounts
 from pfspark.sync.table.comparing.decisions import Decisions
 from pfspark.sync.table.comparing.replacement import Replacement
 from pfspark.sync.table.delta.schema_changes import set_statement
-from pfspark.sync.table.delta.user_table import UserTable
+from pfspark.sync.table.delta.view import TableView
 from pfspark.sync.table.planning.plan import Plan
 
 
@@ -41,13 +41,13 @@ def require_safe_commits(plan: Plan) -> None:
         )
 
 
-def _has_other_writers(plan: Plan, table: UserTable) -> bool:
+def _has_other_writers(plan: Plan, table: TableView) -> bool:
     """Return whether the table's recent history shows another writer, or the rows that it has sent show an earlier one."""
     has_sent_rows = any(each.versions for each in plan.writer.change_sets)
     return has_sent_rows or any(each.shows_other_writer for each in table.history.commits)
 
 
-def _unsafe_storage(table: UserTable) -> str | None:
+def _unsafe_storage(table: TableView) -> str | None:
     """Return a phrase that names the table's storage if that can lose a commit, or else None."""
     location = table.detail.location
     if not location or CATALOG_FEATURES.intersection(table.detail.features):

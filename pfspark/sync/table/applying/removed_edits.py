@@ -20,18 +20,16 @@ from pfspark.rules.row_decisions import ROWS
 from pfspark.spark.data.conversion import to_records
 from pfspark.sync.table.applying.writing import read_written_table, require_current
 from pfspark.sync.table.comparing.decisions import Decisions
-from pfspark.sync.table.delta import table_writes
 from pfspark.sync.table.delta.fallbacks import try_read
 from pfspark.sync.table.delta.history import MARKER_PREFIX
-from pfspark.sync.table.delta.table_writes import Writes
-from pfspark.sync.table.delta.user_table import UserTable
+from pfspark.sync.table.delta.view import TableView
+from pfspark.sync.table.delta.writes import Writes
 from pfspark.sync.table.life import Action, Loss
 from pfspark.sync.table.life.observation import Observation
 from pfspark.sync.table.planning.plan import Plan
 from pfspark.sync.table.planning.unsent_commits import find_unsent_commits
 from pfspark.sync.table.rows import columns
 from pfspark.sync.table.rows.key_filter import ALL_KEYS
-from pfspark.sync.table.rows.row_identity import RowIdentity
 from pfspark.sync.table.rows.sizing import lazy
 from pfspark.sync.table.state.pass_state import State
 
@@ -72,7 +70,7 @@ def repeat(observed: Observation, state: State) -> None:
     observed.records.append(state.with_edits_repeated())
 
 
-def _repeat_span(observed: Observation, table: UserTable, before: int, after: int) -> int:
+def _repeat_span(observed: Observation, table: TableView, before: int, after: int) -> int:
     """Make the edits between two versions again, and return the number of those that later changes have overtaken."""
     assert observed.state is not None
     evaluator, key = observed.lookup.evaluator, observed.state.key
@@ -89,14 +87,14 @@ def _repeat_span(observed: Observation, table: UserTable, before: int, after: in
         writes, counts["writes"] = writes.where("not is_removal"), counts["writes"] - counts["removals"]
     if counts["writes"]:
         rows = writes.select("key", "expected", "is_removal", *columns.value_names(table.schema))
-        table_writes.merge(table, Writes(rows, counts["writes"], table.schema, key, _TAG, ALL_KEYS))
+        table.merge(Writes(rows, counts["writes"], table.schema, key, _TAG, ALL_KEYS))
         table.with_latest_history().sync_to_disk()
     return missing.where("is_overtaken").count()
 
 
-def _keyed_rows(table: UserTable, key: tuple[str, ...], version: int | None) -> DataFrame:
+def _keyed_rows(table: TableView, key: tuple[str, ...], version: int | None) -> DataFrame:
     """Return the rows of a version in the table's present columns, with their `hash`, and a `key` that may be just that."""
-    identity = RowIdentity(table.schema, key)
+    identity = table.identity(key)
     rows = table.rows().limit(0) if version == -1 else table.rows_as(table.schema, version)
     return rows.withColumn("hash", F.expr(identity.hash)).withColumn("key", F.expr(identity.key if key else "string(hash)"))
 
@@ -116,7 +114,7 @@ def _insertions_and_removals(edits: DataFrame, earlier: DataFrame, later: DataFr
     return writes.withColumns({"is_removal": F.expr("after < before"), "expected": F.expr("IF(after < before, hash, NULL)")})
 
 
-def _warn(table: UserTable, version: int, cause: str) -> None:
+def _warn(table: TableView, version: int, cause: str) -> None:
     logger.warning(
         "Table %s may have had unsent edits before its overwrite that the rejection does not bring back, because %s. "
         "To see them, %s.", table.name.shown, cause, run_sql(f"SELECT * FROM {table.name.sql} VERSION AS OF {version}"),

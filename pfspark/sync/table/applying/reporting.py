@@ -22,14 +22,14 @@ from pfspark.sync.table.comparing.decisions import Decisions
 from pfspark.sync.table.comparing.deletion_limit import Held
 from pfspark.sync.table.comparing.oversized_rows import describe_oversized_rows
 from pfspark.sync.table.comparing.replacement import Replacement
-from pfspark.sync.table.delta.user_table import APPEND_ONLY, UserTable
+from pfspark.sync.table.delta.details import APPEND_ONLY
+from pfspark.sync.table.delta.view import TableView
 from pfspark.sync.table.life import Action
 from pfspark.sync.table.life.observation import Observation
 from pfspark.sync.table.notices import Notice, PassLog
 from pfspark.sync.table.planning.plan import Plan
 from pfspark.sync.table.remedies import as_problem, keep_replicating
 from pfspark.sync.table.request import Request
-from pfspark.sync.table.rows.row_identity import RowIdentity
 from pfspark.sync.table.state.pass_state import State
 
 logger = logging.getLogger(__name__)
@@ -215,7 +215,7 @@ def report_replacement(observed: Observation, replacement: Replacement, log: Pas
         )
 
 
-def report_discarded_rows(observed: Observation, table: UserTable, cause: str, count: int | None, log: PassLog) -> None:
+def report_discarded_rows(observed: Observation, table: TableView, cause: str, count: int | None, log: PassLog) -> None:
     """Name the version of the table that still has the rows which a pass has discarded. `count` is None if it is unknown."""
     version = log.previous_version = table.commit.version
     if not observed.request.options.dry_run:
@@ -229,7 +229,7 @@ def _examples(decisions: Decisions, condition: str) -> str:
 
     A key is shown with its column names and shortened values, and with its number of rows if it occurs more than once.
     """
-    identity = RowIdentity(decisions.subject.schema, decisions.subject.key)
+    identity = decisions.subject.identity
     first = decisions.evaluator.sized_dataframe(decisions.rows).where(condition).orderBy("key").limit(EXAMPLES)
     if not identity.key_fields:
         return "; ".join(name for (name,) in first.selectExpr(identity.name).collect())

@@ -16,10 +16,10 @@ from pfspark.sync.table.change_sets.batches import open_batches
 from pfspark.sync.table.comparing.decisions import Decisions
 from pfspark.sync.table.comparing.replacement import Replacement
 from pfspark.sync.table.comparing.values import readable_decisions, rows_to_write
-from pfspark.sync.table.delta import constraints, layouts, overwriting, schema_changes
+from pfspark.sync.table.delta import constraints, layouts, schema_changes
 from pfspark.sync.table.delta.constraints import Constraint, Violation, describe_unfit
 from pfspark.sync.table.delta.layouts import Layout
-from pfspark.sync.table.delta.user_table import UserTable
+from pfspark.sync.table.delta.view import TableView
 from pfspark.sync.table.notices import Notice, PassLog
 from pfspark.sync.table.planning.plan import Plan, is_created_by_sync
 from pfspark.sync.table.remedies import describe_table
@@ -55,8 +55,8 @@ def fit_replacement(plan: Plan, decisions: Decisions, composed: PackedRows | Non
         wanted.without([each.constraint.part for each in unfit]),
         [*replacement.omitted, *map(describe_unfit, unfit)],
     )
-    keeps_shape = overwriting.has_shape(current, table.schema, wanted, plan.columns.schema)
-    if wanted.partition_columns and not (keeps_shape or overwriting.can_partition(table)):
+    keeps_shape = table.has_shape(current, wanted, plan.columns.schema)
+    if wanted.partition_columns and not (keeps_shape or table.can_be_partitioned):
         remedy = f"To get it, drop this table when its edits are sent, and then {request.commands.repeat('--refill')}"
         omitted.append(f"its partitioning (Delta cannot partition a table that has been clustered). {remedy}")
         wanted = wanted.without(["arrangement"])
@@ -84,7 +84,7 @@ def enforce_constraints(plan: Plan, decisions: Decisions, composed: PackedRows |
     return bool(found)
 
 
-def _is_inherited(plan: Plan, table: UserTable, constraint: Constraint) -> bool:
+def _is_inherited(plan: Plan, table: TableView, constraint: Constraint) -> bool:
     """Return whether the table is a copy, and the site that supplies its layout has the same constraint."""
     is_source = any(each.layout for each in plan.writer.change_sets)
     of_source = constraints.of_layout(plan.observed.listing.layout or Layout())

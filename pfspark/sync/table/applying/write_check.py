@@ -10,18 +10,16 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from pfspark.spark.execution.evaluator import Evaluator
-from pfspark.storage.delta.quoting import column
 from pfspark.sync.table.delta import data_files, log_files
 from pfspark.sync.table.delta.history import LoggedCommit
-from pfspark.sync.table.delta.user_table import UserTable
+from pfspark.sync.table.delta.view import TableView
 from pfspark.sync.table.rows.checksums import Checksum, sized_checksums
-from pfspark.sync.table.rows.key_filter import KeyFilter
-from pfspark.sync.table.rows.row_identity import RowIdentity
+from pfspark.sync.table.rows.key_filter import ALL_KEYS, KeyFilter
 from pfspark.sync.table.state.pass_state import Intention
 
 
 def is_as_intended(
-    evaluator: Evaluator, table: UserTable, write: LoggedCommit, intention: Intention, key: Sequence[str], keys: KeyFilter
+    evaluator: Evaluator, table: TableView, write: LoggedCommit, intention: Intention, key: Sequence[str], keys: KeyFilter
 ) -> bool:
     """Return whether a commit has added and removed exactly the intended rows. The filter `keys` must accept their keys.
 
@@ -35,18 +33,15 @@ def is_as_intended(
         return True
     if write.operation == "WRITE" and table.has_feed and not removed.rows:  # the feed of an append is the files that it has added
         feed = table.change_feed(version - 1).where(f"_commit_version = {version}")
-        return sized_checksums(evaluator, [feed.selectExpr(f"{RowIdentity(table.schema, ()).hash} AS hash")], added.rows) == [
-            added
-        ]
+        return sized_checksums(evaluator, [feed.selectExpr(f"{table.identity().hash} AS hash")], added.rows) == [added]
     # A write that has copied other rows may have altered any of them. Without a key, the filter accepts only removed rows.
     is_unbounded = write.copied_rows or (added.rows and not key)
-    condition = "true" if is_unbounded else keys.condition(table.key_columns(key, [*map(column, table.schema.names)]))
-    versions = [table.hashes(each, condition) for each in (version, version - 1)]
+    versions = [table.hashes(each, ALL_KEYS if is_unbounded else keys, key) for each in (version, version - 1)]
     after, before = sized_checksums(evaluator, versions, table.estimated_rows + added.rows)
     return after - before == added - removed
 
 
-def _files_match(evaluator: Evaluator, table: UserTable, write: LoggedCommit, added: Checksum, removed: Checksum) -> bool:
+def _files_match(evaluator: Evaluator, table: TableView, write: LoggedCommit, added: Checksum, removed: Checksum) -> bool:
     """Return whether the files that a commit has added and removed show that it is as intended.
 
     False is not proof of a wrong write: it is also returned if the files cannot be read, or cannot decide the question.

@@ -19,11 +19,12 @@ from pfspark.sync.table.change_sets.listing import Position, list_change_sets, o
 from pfspark.sync.table.comparing.decisions import Decisions
 from pfspark.sync.table.comparing.replacement import Replacement
 from pfspark.sync.table.comparing.values import rows_to_write
-from pfspark.sync.table.delta import layout_changes, overwriting, schema_changes, table_writes
+from pfspark.sync.table.delta import layout_changes, schema_changes
+from pfspark.sync.table.delta.creation import create_filled
 from pfspark.sync.table.delta.layouts import Layout
-from pfspark.sync.table.delta.table_writes import Writes
-from pfspark.sync.table.delta.user_table import UserTable, read_table
+from pfspark.sync.table.delta.view import TableView
 from pfspark.sync.table.delta.write_errors import TableChangedError
+from pfspark.sync.table.delta.writes import Writes
 from pfspark.sync.table.life.observation import Observation
 from pfspark.sync.table.planning.plan import Plan, is_created_by_sync
 from pfspark.sync.table.rows import columns
@@ -110,11 +111,14 @@ def write(
     tag = CommitNote.after(state, observed.written_table.commit.version if observed.written_table else -1).following(marker)
     writes = Writes(rows_to_write(decisions, composed), amount, plan.columns.schema, plan.columns.key, tag, decisions.inputs.keys)
     if table and replacement:
-        _replace_rows(table, writes, replacement)
+        expected = replacement.comparison.checksum if replacement.comparison else None
+        table.overwrite(writes, current=replacement.current, wanted=replacement.wanted, expected=expected)
     else:
         _write_rows(plan, decisions, table, writes)
     reports.progress(amount, amount)
-    written = table.with_latest_history() if table and observed.table else read_table(request.store.tables.spark, request.name)
+    written = (
+        table.with_latest_history() if table and observed.table else TableView.read(request.store.tables.spark, request.name)
+    )
     written = written.with_history_from(state.commit.version if state.commit else intention.after)
     return _append_confirmation(observed, written, intended, decisions.inputs.keys)
 
@@ -145,9 +149,9 @@ def finish_layout(observed: Observation, state: State) -> State:
     return store_altered(observed, state.with_layout_finished())
 
 
-def read_written_table(observed: Observation, state: State) -> UserTable:
+def read_written_table(observed: Observation, state: State) -> TableView:
     """Open the table that a `state` describes again. Raise TableChangedError if another table has taken its name."""
-    table = read_table(observed.request.store.tables.spark, observed.request.name)
+    table = TableView.read(observed.request.store.tables.spark, observed.request.name)
     if table.detail.id != state.table_id:
         raise TableChangedError
     return table
@@ -155,7 +159,7 @@ def read_written_table(observed: Observation, state: State) -> UserTable:
 
 def store_altered(observed: Observation, state: State) -> State:
     """Store and return the `state` that follows ALTER statements, moved past them if the next pass need not examine them."""
-    altered = read_table(observed.request.store.tables.spark, observed.request.name)
+    altered = TableView.read(observed.request.store.tables.spark, observed.request.name)
     altered = altered.with_history_from(state.commit.version) if state.commit else altered
     altered.sync_to_disk()
     finished = state.at_latest_commit(altered) if _has_only_new_layout(altered, state) else state
@@ -163,7 +167,7 @@ def store_altered(observed: Observation, state: State) -> State:
     return finished
 
 
-def _has_only_new_layout(table: UserTable, state: State) -> bool:
+def _has_only_new_layout(table: TableView, state: State) -> bool:
     """Return whether the table's log continues `state` with commits that have changed neither a value nor the columns."""
     if not (state.commit and table.detail.id == state.table_id and table.history.has_exactly(state.commit)):
         return False
@@ -174,7 +178,7 @@ def _has_only_new_layout(table: UserTable, state: State) -> bool:
     return table.schema == state.table_schema  # a user may have added a column, which the next pass must announce
 
 
-def _prepare_table(plan: Plan, *, has_writes: bool) -> UserTable | None:
+def _prepare_table(plan: Plan, *, has_writes: bool) -> TableView | None:
     """Give the table the properties, columns and types that the incoming rows need, and return it as it is then.
 
     Return None if it does not exist yet. Raise TableChangedError if a user has replaced it or changed its columns meanwhile.
@@ -185,7 +189,7 @@ def _prepare_table(plan: Plan, *, has_writes: bool) -> UserTable | None:
     ):
         return table
     schema_changes.alter(table, [*needs.preparations, *schema_changes.statements_for(table, needs.missing)])
-    altered = read_table(table.spark, table.name)
+    altered = table.read_again()
     if altered.detail.id != table.detail.id or (needs.missing and columns.lacking(altered.schema, needs.schema)):
         raise TableChangedError
     altered.sync_to_disk()
@@ -194,7 +198,7 @@ def _prepare_table(plan: Plan, *, has_writes: bool) -> UserTable | None:
     return altered
 
 
-def _intention(decisions: Decisions, table: UserTable | None) -> Intention:
+def _intention(decisions: Decisions, table: TableView | None) -> Intention:
     """Describe the coming write, so that it can be checked afterwards, even by a later pass.
 
     The result has the table version that it follows (-1 for a new table), and checksums of the rows that it adds and removes. The
@@ -209,7 +213,7 @@ def _intention(decisions: Decisions, table: UserTable | None) -> Intention:
     )
 
 
-def _write_rows(plan: Plan, decisions: Decisions, table: UserTable | None, writes: Writes) -> None:
+def _write_rows(plan: Plan, decisions: Decisions, table: TableView | None, writes: Writes) -> None:
     """Write the changes in one commit, by creating the table, appending to it or merging into it.
 
     An append is used if other writers abort each MERGE, for insertions into a table without a key, and for the first rows of a
@@ -218,26 +222,15 @@ def _write_rows(plan: Plan, decisions: Decisions, table: UserTable | None, write
     """
     only_inserts = not (decisions.totals.overwritten or decisions.totals.removed)
     if table is None:
-        return table_writes.create(plan.observed.request.name, writes)
+        return create_filled(plan.observed.request.name, writes)
     if plan.receives_rebuild and not writes.key and table.has_been_overwritten():  # it may have the same rows already
         raise TableChangedError
     if plan.only_appends or (only_inserts and not writes.key) or (table.is_unwritten and is_created_by_sync(table)):
-        return table_writes.append(table, writes)
-    return table_writes.merge(table, writes)
+        return table.append(writes)
+    return table.merge(writes)
 
 
-def _replace_rows(table: UserTable, writes: Writes, replacement: Replacement) -> None:
-    """Overwrite the table with the replicated rows, after removing constraints and properties that could refuse them.
-
-    The overwrite checks that the table still has the rows that were compared, so that it does not discard later edits. Raise
-    TableChangedError if it has others, or if the table was replaced or its columns have changed meanwhile.
-    """
-    expected = replacement.comparison.checksum if replacement.comparison else None
-    with layout_changes.without_restrictions(table, replacement.current, replacement.wanted) as unrestricted:
-        overwriting.overwrite(unrestricted, writes, current=replacement.current, wanted=replacement.wanted, expected=expected)
-
-
-def _append_confirmation(observed: Observation, table: UserTable, intended: State, keys: KeyFilter) -> State | None:
+def _append_confirmation(observed: Observation, table: TableView, intended: State, keys: KeyFilter) -> State | None:
     """Find the sync's write in the table's history by its marker, check it, and store the confirmed state.
 
     Return that state, or None if another pass must follow. That is so if the table has stored other values than intended, or if

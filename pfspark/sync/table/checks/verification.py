@@ -23,14 +23,13 @@ from pfspark.spark.scratch.scopes import scoped
 from pfspark.sync.table.checks.next_pass import NotVerifiableError, next_pass, pending_changes
 from pfspark.sync.table.checks.replicated_rows import replicated_rows
 from pfspark.sync.table.delta.fallbacks import try_read
-from pfspark.sync.table.delta.user_table import UserTable
+from pfspark.sync.table.delta.view import TableView
 from pfspark.sync.table.delta.write_errors import TableChangedError, restarting_if_outdated
 from pfspark.sync.table.life.observation import Observation, observe
 from pfspark.sync.table.planning.plan import Plan
 from pfspark.sync.table.remedies import Commands
 from pfspark.sync.table.rows.checksums import Checksum
 from pfspark.sync.table.rows.row_digests import row_digest
-from pfspark.sync.table.rows.row_identity import RowIdentity
 from pfspark.sync.table.rows.sizing import lazy
 
 MAX_LISTED = 100
@@ -159,32 +158,30 @@ class _Comparison:
 
     def names_of_keys(self, unexplained: DataFrame) -> list[str]:
         """Return the first of some differing keys as text for people."""
-        names = unexplained.orderBy("key").limit(MAX_LISTED).selectExpr(self._identity.name).collect()
+        names = unexplained.orderBy("key").limit(MAX_LISTED).selectExpr(self.plan.columns.identity.name).collect()
         return [name or "a null key" for (name,) in names]
 
     def names_of_rows(self, unexplained: DataFrame) -> list[str]:
         """Return the values of some differing rows of a table without a key. This reads each side that has one of them."""
         listed, names = unexplained.orderBy("hash").limit(MAX_LISTED_ROWS).collect(), list[str]()
+        identity = self.plan.columns.identity
         for side, is_extra, label in (self.rows, True, "extra"), (self.other, False, "missing"):
             if counts := {each["hash"]: each["rows"] for each in listed if each["is_extra"] == is_extra}:
-                named = side.selectExpr(f"{self._identity.hash} AS hash", f"{self._identity.shortened_values} AS name")
+                named = side.selectExpr(f"{identity.hash} AS hash", f"{identity.shortened_values} AS name")
                 wanted = lazy(named.where(F.col("hash").isin(*counts)), "hash bigint, name string", self.size)
                 found = self.plan.observed.lookup.evaluator.sized_dataframe(wanted).groupBy("hash").agg(F.min("name")).collect()
                 names += sorted(f"{counted(counts[row_hash], f'{label} row')} ({name})" for row_hash, name in found)
         return names
 
-    @property
-    def _identity(self) -> RowIdentity:
-        return RowIdentity(self.plan.columns.schema, self.plan.columns.key)
-
     def _digests(self, values: DataFrame) -> DataFrame:
         """Return a graph node with the `DIGESTS` of one side."""
-        key, digest = self._identity.key if self.plan.columns.key else "''", row_digest(self.plan.columns.schema)
-        digests = values.selectExpr(f"{key} AS key", f"{self._identity.hash} AS hash", f"{digest} AS digest")
+        identity = self.plan.columns.identity
+        key, digest = identity.key if self.plan.columns.key else "''", row_digest(identity.schema)
+        digests = values.selectExpr(f"{key} AS key", f"{identity.hash} AS hash", f"{digest} AS digest")
         return lazy(digests, DIGESTS, self.size).node
 
 
-def _edited_rows(table: UserTable, comparison: _Comparison, buckets: Relation) -> Relation | None:
+def _edited_rows(table: TableView, comparison: _Comparison, buckets: Relation) -> Relation | None:
     """Return the rows in some buckets that users have changed since the last pass, or None if that cannot be determined.
 
     The table is compared with its version before the first of these commits. That fails if the history does not show all edits,

@@ -14,7 +14,7 @@ from pfspark.rules import row_checks
 from pfspark.rules.row_decisions import ROWS
 from pfspark.sync.table.comparing.decisions import Decisions, compare_rows
 from pfspark.sync.table.comparing.values import compose_rows
-from pfspark.sync.table.delta.user_table import UserTable
+from pfspark.sync.table.delta.view import TableView
 from pfspark.sync.table.life import Action
 from pfspark.sync.table.life.observation import Observation
 from pfspark.sync.table.life.reseeding import enter_generation
@@ -60,7 +60,7 @@ def equals_replicated(observed: Observation) -> bool:
     return table.count_rows() == decisions.totals.written and compare(table, decisions, by_key=False).is_equal
 
 
-def compare(table: UserTable, decisions: Decisions, *, by_key: bool) -> Comparison:
+def compare(table: TableView, decisions: Decisions, *, by_key: bool) -> Comparison:
     """Compare a table with the rows that are about to replace it, and count those that it would lose. This reads it once.
 
     With `by_key`, a row is lost if no new row has its key. Without `by_key`, or if the table lacks usable key columns, it is lost

@@ -24,9 +24,10 @@ from pfspark.sync.table.change_sets.manifests import SharedVersion
 from pfspark.sync.table.comparing.inputs import Inputs, read_inputs
 from pfspark.sync.table.comparing.scope import Scope, choose_keys
 from pfspark.sync.table.comparing.user_changes import warn_about_feed
-from pfspark.sync.table.delta.user_table import UserTable
+from pfspark.sync.table.delta.view import TableView
 from pfspark.sync.table.planning.plan import Plan
 from pfspark.sync.table.rows.checksums import Checksum
+from pfspark.sync.table.rows.row_identity import RowIdentity
 from pfspark.sync.table.rows.sizing import is_bulk, lazy
 from pfspark.sync.table.state.pass_state import Tally
 
@@ -37,14 +38,16 @@ class Subject(NamedTuple):
     Attributes:
         table: The user's table, or None if the pass creates or replaces it.
         schema: The portable schema that holds the values of both sides, and `key` the names of its key columns.
+        identity: The expressions for the key and the hash of a row in that schema.
         writer: The label of the versions that the table sends.
         tally: The counts of the records before the pass.
     """
 
     evaluator: Evaluator
-    table: UserTable | None
+    table: TableView | None
     schema: StructType
     key: tuple[str, ...]
+    identity: RowIdentity
     writer: str
     tally: Tally
 
@@ -115,9 +118,9 @@ def compare_rows(plan: Plan) -> Decisions:
     Where possible, only the keys that have changed on either side are compared. If the table's change feed then turns out to
     contradict the records or the table, this logs a warning and compares all rows.
     """
-    observed, scope = plan.observed, choose_keys(plan)
+    observed, both, scope = plan.observed, plan.columns, choose_keys(plan)
     subject = Subject(
-        observed.lookup.evaluator, observed.table, plan.columns.schema, plan.columns.key, plan.writer.label, observed.tally
+        observed.lookup.evaluator, observed.table, both.schema, both.key, both.identity, plan.writer.label, observed.tally
     )
     decisions = decide(subject, inputs := read_inputs(plan, scope), _initial_mode(plan, inputs))
     if observed.user_commits and (doubt := _doubt_about_feed(decisions)):

@@ -31,7 +31,6 @@ from pfspark.sync.table.comparing.overwritten_rows import written_by
 from pfspark.sync.table.life import Loss, verdicts
 from pfspark.sync.table.life.observation import Rebuild
 from pfspark.sync.table.request import Request
-from pfspark.sync.table.rows.row_identity import RowIdentity
 from pfspark.sync.table.state.pass_state import State, UnsentRebuild
 
 _INSEPARABLE = (
@@ -163,7 +162,7 @@ def _limit_direction(decisions: Decisions, limit: Limit, held: Held, direction: 
         direction=direction,
         statement=verdicts.overwrite_id(overwrite) if overwrite else None,
         path=limit.path,
-        name=RowIdentity(subject.schema, subject.key).name,
+        name=subject.identity.name,
     )
     reviewed = evaluator.run(holds.review(deletions))
     [totals] = evaluator.collect(_totals(reviewed.node)).to_pylist()

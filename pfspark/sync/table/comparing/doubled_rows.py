@@ -20,7 +20,6 @@ from pfspark.sync.table.comparing.decisions import Decisions
 from pfspark.sync.table.comparing.reviews import Review, Write, review
 from pfspark.sync.table.life.observation import Observation
 from pfspark.sync.table.planning.plan import Plan
-from pfspark.sync.table.rows.row_identity import RowIdentity
 
 
 def may_have_updated(observed: Observation, *, has_new_rows: bool) -> bool:
@@ -44,7 +43,7 @@ def review_updates(plan: Plan, decisions: Decisions, holds: Holds) -> Review | N
     doubled = row_checks.updated_twice(
         decisions.materialized().rows.node, updates=Relation.of(ranges, row_checks.UPDATES).node, has_unsent_updates=has_updates
     )
-    name = RowIdentity(plan.columns.schema, ()).name
+    name = plan.columns.identity.name
     entries = decisions.evaluator.run(_as_held(doubled, path=observed.request.store.root_path, name=name))
     rows = counted(entries.estimated_rows, "row")
     subject = f"the changes of other sites, which would double {rows} that two sites have updated, because it has no key"

@@ -21,9 +21,8 @@ from pfspark.spark.execution.evaluator import Evaluator
 from pfspark.sync.table.delta import data_files, log_files
 from pfspark.sync.table.delta.data_files import FileChanges
 from pfspark.sync.table.delta.history import LoggedCommit
-from pfspark.sync.table.delta.user_table import UserTable
+from pfspark.sync.table.delta.view import TableView
 from pfspark.sync.table.rows.checksums import Checksum
-from pfspark.sync.table.rows.row_identity import RowIdentity
 
 IS_INSERTION = "_change_type IN ('insert', 'update_postimage')"
 """The condition for a row of the feed that the table has gained."""
@@ -46,7 +45,7 @@ class FeedSummary:
             each.changed_rows is not None and self.changed.get(each.commit.version, 0) >= each.changed_rows for each in commits
         )
 
-    def matches_files(self, evaluator: Evaluator, table: UserTable, changes: FileChanges | None) -> bool | None:
+    def matches_files(self, evaluator: Evaluator, table: TableView, changes: FileChanges | None) -> bool | None:
         """Return whether the commits' `changes` of files amount to the listed rows, or None if these files cannot be read.
 
         A deletion vector removes rows without changing their file, and only Delta can read it.
@@ -58,9 +57,9 @@ class FeedSummary:
         return None if found is None else found == self.inserted - self.removed
 
 
-def summarize_feed(evaluator: Evaluator, table: UserTable, feed: DataFrame, rows: int) -> FeedSummary:
+def summarize_feed(evaluator: Evaluator, table: TableView, feed: DataFrame, rows: int) -> FeedSummary:
     """Sum up a table's feed, which has about this many `rows`, with one query."""
-    hashed = feed.selectExpr("_commit_version", "_change_type", f"{RowIdentity(table.schema, ()).hash} AS hash")
+    hashed = feed.selectExpr("_commit_version", "_change_type", f"{table.identity().hash} AS hash")
     groups = evaluator.sized_dataframe(Relation(lambda _spark: hashed, estimated_rows=rows)).groupBy(
         F.col("_commit_version").alias("version"),
         F.expr(IS_INSERTION).alias("is_insertion"),

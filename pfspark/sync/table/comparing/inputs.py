@@ -22,7 +22,6 @@ from pfspark.sync.table.comparing import recovery
 from pfspark.sync.table.comparing.recount import recount
 from pfspark.sync.table.comparing.scope import ALL_ROWS, Scope, unless_unreadable
 from pfspark.sync.table.delta.keyless import Multiset, pack_appended, read_multiset
-from pfspark.sync.table.delta.row_lookup import look_up_rows
 from pfspark.sync.table.planning.plan import Plan
 from pfspark.sync.table.rows.bounds import Bounds
 from pfspark.sync.table.rows.key_filter import ALL_KEYS, KeyFilter, key_filter
@@ -101,7 +100,7 @@ def read_inputs(plan: Plan, scope: Scope) -> Inputs:
     if has_proof:
         records = recovery.with_proven_versions(plan, records, versions, synchronized, settings)
     if table and plan.columns.key and not (scope.is_full or scope.changed.is_empty):
-        packed = look_up_rows(evaluator, table, plan.columns.key, scope.changed, keys)
+        packed = table.look_up(evaluator, plan.columns.key, scope.changed, keys)
     incoming = evaluator.run_or_plan(row_versions.by_key(versions.node, are_keys_unique=reader.are_keys_unique))
     multiset = None
     # Get the key and the hash of each row in scope. `packed` has the changed rows if not all rows are compared.

@@ -21,7 +21,6 @@ from pfspark.sync.table.comparing.values import outgoing_versions
 from pfspark.sync.table.comparing.write_limits import decide_without
 from pfspark.sync.table.delta.write_errors import is_raised
 from pfspark.sync.table.rows import encoding
-from pfspark.sync.table.rows.row_identity import RowIdentity
 from pfspark.sync.table.rows.sizing import lazy
 
 _TOO_LARGE = "A row is too large for a batch"
@@ -63,7 +62,7 @@ def describe_oversized_rows(decisions: Decisions, count: int) -> str:
     table = decisions.subject.table
     assert table is not None
     oversized = decisions.evaluator.sized_dataframe(decisions.rows).where(F.col("edit") == Edit.OVERSIZED)
-    identity = RowIdentity(table.schema, decisions.subject.key)
+    identity = table.identity(decisions.subject.key)
     first = oversized.orderBy("key").limit(count).select(size_in(F.col("waits_for")), F.expr(identity.name)).collect()
     subject = "the row with the key " if identity.key_fields else ""
     return "; ".join(f"{subject}{name} has {int(size) / (1 << 20):.1f} MiB" for size, name in first)

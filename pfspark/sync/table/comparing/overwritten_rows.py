@@ -12,7 +12,7 @@ from pfspark.spark.data.conversion import struct
 from pfspark.spark.data.relation import Relation
 from pfspark.sync.table.comparing.decisions import Decisions
 from pfspark.sync.table.delta.fallbacks import try_read
-from pfspark.sync.table.delta.user_table import UserTable
+from pfspark.sync.table.delta.view import TableView
 from pfspark.sync.table.rows.sizing import lazy
 from pfspark.sync.table.state.pass_state import UnsentRebuild
 
@@ -43,7 +43,7 @@ def written_by(overwrite: UnsentRebuild, decisions: Decisions) -> Relation | Non
     return try_read(read, f"Cannot read the versions of {table.name.shown} around its overwrite")
 
 
-def _spans_of_edits(overwrite: UnsentRebuild, table: UserTable) -> list[tuple[int | None, int]] | None:
+def _spans_of_edits(overwrite: UnsentRebuild, table: TableView) -> list[tuple[int | None, int]] | None:
     """Return the versions before and after each series of unsent edits that are no overwrites.
 
     None stands for the recorded rows, which precede the first series. The result is None if the log lacks the overwrite.

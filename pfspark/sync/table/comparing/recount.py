@@ -17,13 +17,12 @@ from pfspark.rules import row_instances
 from pfspark.rules.row_instances import HASHES
 from pfspark.spark.data.conversion import struct
 from pfspark.spark.data.relation import Relation
-from pfspark.sync.table.delta.equal_rows import bounds_of_rows, rows_within
+from pfspark.sync.table.delta.equal_rows import bounds_of_rows
 from pfspark.sync.table.delta.keyless import pack_appended
-from pfspark.sync.table.delta.user_table import UserTable
+from pfspark.sync.table.delta.view import TableView
 from pfspark.sync.table.planning.plan import Plan
 from pfspark.sync.table.rows.bounds import Bounds
 from pfspark.sync.table.rows.packed_rows import PackedRows
-from pfspark.sync.table.rows.row_identity import RowIdentity
 from pfspark.sync.table.rows.sizing import for_join, lazy, materialized
 
 
@@ -42,7 +41,7 @@ class Recount:
     changed: Relation
 
 
-def recount(plan: Plan, table: UserTable, inserted: Relation, removed: Relation) -> Recount:
+def recount(plan: Plan, table: TableView, inserted: Relation, removed: Relation) -> Recount:
     """Return the rows and keys to compare after users have deleted or updated rows of a table without a key.
 
     `inserted` has rows of the table and `removed` has its former rows, with the columns under their internal names. The
@@ -50,11 +49,11 @@ def recount(plan: Plan, table: UserTable, inserted: Relation, removed: Relation)
     the removed rows is read.
     """
     observed, evaluator, spark = plan.observed, plan.observed.lookup.evaluator, table.spark
-    row_hash, count = F.expr(RowIdentity(table.schema, ()).hash).alias("hash"), removed.estimated_rows
+    row_hash, count = F.expr(table.identity().hash).alias("hash"), removed.estimated_rows
     hashes = materialized(evaluator, lazy(removed.frame(spark).select(row_hash).distinct(), HASHES, count).node, count)
     bounds = bounds_of_rows(table, evaluator.sized_dataframe(removed), count)
     # Keep the rows within these bounds that equal a removed row, and add the inserted rows that equal none.
-    near = rows_within(table, bounds)
+    near = table.rows_within(bounds)
     rows = near.join(for_join(spark, hashes), "hash", "left_semi").unionByName(
         inserted.frame(spark).select("*", row_hash).join(for_join(spark, hashes), "hash", "left_anti")
     )

@@ -18,7 +18,7 @@ from pfspark.spark.data.relation import Relation
 from pfspark.sync.table.comparing.user_changes import changed_keys
 from pfspark.sync.table.delta.fallbacks import try_read
 from pfspark.sync.table.delta.keyless import read_multiset
-from pfspark.sync.table.delta.user_table import UserTable
+from pfspark.sync.table.delta.view import TableView
 from pfspark.sync.table.planning.plan import Plan
 from pfspark.sync.table.planning.situation import NUMBERS_PER_COMMIT
 from pfspark.sync.table.planning.unsent_commits import UnsentCommits, find_unsent_commits
@@ -148,7 +148,7 @@ def _edited_keys(plan: Plan, unsent: UnsentCommits) -> Relation | None:
     return try_read(read, consequence) if len(unsent.spans) <= MAX_COMPARED_SPANS else None
 
 
-def _rows_at(table: UserTable, key: Sequence[str], version: int) -> DataFrame:
+def _rows_at(table: TableView, key: Sequence[str], version: int) -> DataFrame:
     """Return a graph node with the `ROWS` of a version of a table. It has none before its first."""
     return (
         Relation.empty(struct(ROWS)) if version < 0 else lazy(table.hashed_rows(key, version), ROWS, table.estimated_rows)

@@ -26,16 +26,17 @@ from pfspark.sync.table.change_sets.generations import Generation
 from pfspark.sync.table.comparing.comparison import Comparison, compare, written_rows
 from pfspark.sync.table.comparing.decisions import Decisions
 from pfspark.sync.table.comparing.reviews import Review, Write, review
-from pfspark.sync.table.delta import layouts, overwriting, schema_changes
+from pfspark.sync.table.delta import layouts, schema_changes
+from pfspark.sync.table.delta.details import APPEND_ONLY
 from pfspark.sync.table.delta.fallbacks import try_read
 from pfspark.sync.table.delta.keyless import NewKeys, read_multiset
 from pfspark.sync.table.delta.layouts import Layout
-from pfspark.sync.table.delta.user_table import APPEND_ONLY, UserTable
+from pfspark.sync.table.delta.view import TableView
 from pfspark.sync.table.life import Action, Change, verdicts
 from pfspark.sync.table.life.identity import find_change, overwriting_commits
 from pfspark.sync.table.life.observation import Observation
 from pfspark.sync.table.life.reseeding import follows_drop, has_lost_reseed, is_unedited_copy
-from pfspark.sync.table.rows.row_identity import RowIdentity, is_usable_key
+from pfspark.sync.table.rows.row_identity import is_usable_key
 from pfspark.sync.table.rows.sizing import lazy
 from pfspark.sync.table.state.pass_state import State
 
@@ -52,7 +53,7 @@ class Replacement:
         keeps_rows: Whether it has the replicated rows and columns already, so that they are not written.
     """
 
-    table: UserTable
+    table: TableView
     current: Layout
     wanted: Layout
     omitted: list[str]
@@ -60,7 +61,7 @@ class Replacement:
     keeps_rows: bool
 
     @property
-    def partitioned_table(self) -> UserTable:
+    def partitioned_table(self) -> TableView:
         """The table with the partitioning that it gets."""
         return replace(
             self.table, detail=self.table.detail.model_copy(update={"partition_columns": [*self.wanted.partition_columns]})
@@ -80,14 +81,14 @@ def plan_replacement(observed: Observation, decisions: Decisions) -> Replacement
         comparison = try_read(lambda: compare(table, decisions, by_key=False), f"Cannot read the rows of {table.name.shown}")
     else:
         comparison = compare(table, decisions, by_key=True)
-    current = layouts.read_layout(table)
+    current = table.layout()
     if observed.action is Action.ADOPT:  # it equals the replicated table already, and keeps its own layout
         return Replacement(table, current, current, [], comparison, keeps_rows=True)
     source, omitted = layouts.trusted(observed.listing.layout or current, schema)
     wanted = _interrupted_layout(observed) or layouts.merged(current, _inherited(observed, table, current), source, schema)
     # A refill also repairs what the hashes cannot show.
     is_equal = observed.action is Action.REPLACE and comparison is not None and comparison.is_equal
-    keeps_rows = is_equal and overwriting.has_shape(current, table.schema, wanted, schema)
+    keeps_rows = is_equal and table.has_shape(current, wanted, schema)
     if table.is_append_only and not (keeps_rows or _is_inherited_append_only(observed, table, current, source)):
         raise RefusedError(
             f"Table {table.name.shown} cannot be replaced with the replicated one, because its users have made it append-only. "
@@ -96,7 +97,7 @@ def plan_replacement(observed: Observation, decisions: Decisions) -> Replacement
     return Replacement(table, current, wanted, omitted, comparison, keeps_rows)
 
 
-def _is_inherited_append_only(observed: Observation, table: UserTable, current: Layout, source: Layout) -> bool:
+def _is_inherited_append_only(observed: Observation, table: TableView, current: Layout, source: Layout) -> bool:
     """Return whether the table's append-only setting came from the source, now or earlier, rather than from a local user.
 
     Only then may the sync lift it to replace the rows.
@@ -115,7 +116,7 @@ def _interrupted_layout(observed: Observation) -> Layout | None:
     return abandoned.pending_layout if abandoned and abandoned.generation == observed.listing.generation else None
 
 
-def _inherited(observed: Observation, table: UserTable, current: Layout) -> dict[str, str]:
+def _inherited(observed: Observation, table: TableView, current: Layout) -> dict[str, str]:
     """Return a digest of each part of the layout that the table once got from the source, by the name of the part.
 
     A part that differs from its digest was changed by a local user. A table that users have rebuilt has inherited nothing. If the
@@ -129,7 +130,7 @@ def _inherited(observed: Observation, table: UserTable, current: Layout) -> dict
     return next((each.former_layout for each in observed.listing.complete if each.former_layout is not None), {})
 
 
-def _is_redefined(observed: Observation, table: UserTable) -> bool:
+def _is_redefined(observed: Observation, table: TableView) -> bool:
     """Return whether the table was created again or replaced, as with CREATE OR REPLACE, since it was last synchronized."""
     state = observed.former_state
     assert state is not None and state.commit is not None
@@ -189,7 +190,7 @@ def _is_merged_copy(observed: Observation) -> bool:
     )
 
 
-def _lost_rows(observed: Observation, decisions: Decisions, table: UserTable, held_id: str) -> Relation:
+def _lost_rows(observed: Observation, decisions: Decisions, table: TableView, held_id: str) -> Relation:
     """Return one held entry for each row that the replacement would remove, although the source has never given it up.
 
     The deletions of this site's users that it would undo count too. `held_id` is the ID of the generation, which starts the ID of
@@ -211,7 +212,7 @@ def _lost_rows(observed: Observation, decisions: Decisions, table: UserTable, he
     lost = row_checks.lost_by_replacement(
         rows, records=records, seen=seen.node, written=written_rows(decisions), store=store.name
     )
-    return evaluator.run(_as_held(lost, generation=held_id, path=store.root_path, name=RowIdentity(table.schema, key).name))
+    return evaluator.run(_as_held(lost, generation=held_id, path=store.root_path, name=table.identity(key).name))
 
 
 def _seen_by_source(state: State | None, generation: Generation | None, store: str) -> Mapping[str, int]:

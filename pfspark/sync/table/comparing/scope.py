@@ -14,7 +14,7 @@ from pfspark.spark.data.relation import Relation
 from pfspark.spark.graph.dag import rule
 from pfspark.sync.table.comparing.user_changes import ChangedRows, changed_keys, changed_rows
 from pfspark.sync.table.delta.fallbacks import try_read
-from pfspark.sync.table.delta.user_table import UserTable
+from pfspark.sync.table.delta.view import TableView
 from pfspark.sync.table.planning.plan import Plan
 from pfspark.sync.table.rows.sizing import is_bulk, materialized
 
@@ -86,7 +86,7 @@ def _shows_changed_rows(plan: Plan) -> bool:
     return not (observed.tally.has_waiting_keys and _revisits_waiting_keys(plan))
 
 
-def _is_cheaper_than_scan(plan: Plan, table: UserTable) -> bool:
+def _is_cheaper_than_scan(plan: Plan, table: TableView) -> bool:
     """Return whether reading the changes of a table without a key costs less than comparing all its rows.
 
     After deletions, the rows that equal a removed one must be counted again. That does not pay for a small or an overwritten
@@ -100,7 +100,7 @@ def _is_cheaper_than_scan(plan: Plan, table: UserTable) -> bool:
     return not (_is_feed_of_no_use(plan) or any(map(table.is_overwritten_by, observed.user_commits)))
 
 
-def unless_unreadable(table: UserTable, read: Callable[[], T]) -> T | None:
+def unless_unreadable(table: TableView, read: Callable[[], T]) -> T | None:
     """Return the result of a function that reads the table's changes, or log why that has failed and return None."""
     return try_read(read, f"Comparing all rows of {table.name.shown}, because its change feed cannot be read")
 

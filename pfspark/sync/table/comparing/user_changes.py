@@ -20,13 +20,12 @@ from pfspark.sync.table.comparing.feed_check import IS_INSERTION, summarize_feed
 from pfspark.sync.table.delta import data_files, equal_rows
 from pfspark.sync.table.delta.data_files import DataFile, FileChanges
 from pfspark.sync.table.delta.history import LoggedCommit
-from pfspark.sync.table.delta.user_table import UserTable
+from pfspark.sync.table.delta.view import TableView
 from pfspark.sync.table.life.commit_times import true_times
 from pfspark.sync.table.life.observation import Observation
 from pfspark.sync.table.planning.situation import NUMBERS_PER_COMMIT
 from pfspark.sync.table.request import Request
 from pfspark.sync.table.rows import columns
-from pfspark.sync.table.rows.row_identity import RowIdentity
 from pfspark.sync.table.rows.sizing import lazy, materialized
 
 logger = logging.getLogger(__name__)
@@ -47,7 +46,7 @@ class ChangedRows:
     removed: Relation | None
 
 
-def changed_rows(observed: Observation, table: UserTable) -> ChangedRows | None:
+def changed_rows(observed: Observation, table: TableView) -> ChangedRows | None:
     """Return the rows that users have inserted into a table without a key, and those that they have removed."""
     evaluator, commits, count = (
         observed.lookup.evaluator,
@@ -86,13 +85,13 @@ def changed_rows(observed: Observation, table: UserTable) -> ChangedRows | None:
     return ChangedRows(inserted, removed)
 
 
-def changed_keys(observed: Observation, table: UserTable, key: Sequence[str], commits: Sequence[LoggedCommit]) -> Relation | None:
+def changed_keys(observed: Observation, table: TableView, key: Sequence[str], commits: Sequence[LoggedCommit]) -> Relation | None:
     """Return one row for each key that some `commits` have changed, with the last of them and its hashes before and after."""
     evaluator, count = observed.lookup.evaluator, _changed_count(observed, table, commits)
     files = None if table.has_feed else _appended_files(table, commits)
     if (feed := _as_feed(table, files) if files and files.added else _feed(table, commits)) is None:
         return None
-    identity = RowIdentity(table.schema, key)
+    identity = table.identity(key)
     # `commit_cn` is the commit's version, converted to the scale on which this table numbers the row versions that it sends.
     events = feed.selectExpr(
         f"{identity.key} AS key",
@@ -118,25 +117,25 @@ def warn_about_feed(request: Request, doubt: str) -> None:
     logger.warning("Comparing all rows of table %s, because %s. To check the result, %s.", request.name.shown, doubt, verify)
 
 
-def _commit_time(observed: Observation, table: UserTable, commits: Sequence[LoggedCommit]) -> str:
+def _commit_time(observed: Observation, table: TableView, commits: Sequence[LoggedCommit]) -> str:
     """Return SQL for the time of the commit of a row in the feed. The feed's own times can come from a wrong clock."""
     first, times = commits[-1].commit.version, true_times(table, commits, observed.state)
     by_offset = json.dumps([times.get(each) for each in range(first, commits[0].commit.version + 1)])
     return f"timestamp_micros(from_json('{by_offset}', 'array<bigint>')[int(_commit_version - {first})])"
 
 
-def _changed_count(observed: Observation, table: UserTable, commits: Sequence[LoggedCommit]) -> int:
+def _changed_count(observed: Observation, table: TableView, commits: Sequence[LoggedCommit]) -> int:
     """Estimate how many rows some commits have changed. One that reports no count is assumed to replace the whole table."""
     size = observed.tally.rows + table.estimated_rows
     return sum(size if each.changed_rows is None else each.changed_rows for each in commits)
 
 
-def _files_of(table: UserTable, commits: Sequence[LoggedCommit]) -> FileChanges | None:
+def _files_of(table: TableView, commits: Sequence[LoggedCommit]) -> FileChanges | None:
     """Return the data files that some commits have added and removed, or None if they cannot be read by name."""
     return data_files.changed_files(table, [each.commit.version for each in commits])
 
 
-def _appended_files(table: UserTable, commits: Sequence[LoggedCommit]) -> FileChanges | None:
+def _appended_files(table: TableView, commits: Sequence[LoggedCommit]) -> FileChanges | None:
     """Return the data files of some commits, if these have only added files and they can be read by name."""
     if not all(each.only_adds_rows for each in commits):
         return None
@@ -144,13 +143,13 @@ def _appended_files(table: UserTable, commits: Sequence[LoggedCommit]) -> FileCh
     return None if files is None or files.removed or files.has_deletion_vectors else files
 
 
-def _as_feed(table: UserTable, files: FileChanges) -> DataFrame:
+def _as_feed(table: TableView, files: FileChanges) -> DataFrame:
     """Return the rows of the files that some commits have appended, with the columns of a feed."""
     rows = data_files.read_files(table, files.added, files.stored)
     return rows.withColumns({"_change_type": F.lit("insert"), "_commit_version": F.col("version")})
 
 
-def _feed(table: UserTable, commits: Sequence[LoggedCommit]) -> DataFrame | None:
+def _feed(table: TableView, commits: Sequence[LoggedCommit]) -> DataFrame | None:
     """Return the change feed of some commits, without the sync's own writes between them, or None if there is none."""
     if not table.may_have_feed:
         return None

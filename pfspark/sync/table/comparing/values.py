@@ -23,7 +23,7 @@ from pfspark.spark.graph.dag import rule
 from pfspark.sync.table.change_sets.batches import in_columns, open_batches
 from pfspark.sync.table.change_sets.manifests import Manifest
 from pfspark.sync.table.comparing.decisions import Decisions, decide
-from pfspark.sync.table.delta.user_table import UserTable
+from pfspark.sync.table.delta.view import TableView
 from pfspark.sync.table.rows import columns
 from pfspark.sync.table.rows.packed_rows import PackedRows, pack
 from pfspark.sync.table.rows.row_identity import RowIdentity
@@ -49,7 +49,7 @@ def compose_rows(decisions: Decisions) -> tuple[Decisions, PackedRows | None]:
         own = outgoing_versions(decisions).selectExpr(*row_versions.IDENTITY, "hash", *in_columns(table.schema, schema))
         versions = union_all(versions, own)
     rows = composed_rows(spark, heads, versions, schema)
-    packed = pack(evaluator, rows, schema, RowIdentity(schema, subject.key), count=needy.estimated_rows, rows_read=reader.count)
+    packed = pack(evaluator, rows, subject.identity, count=needy.estimated_rows, rows_read=reader.count)
     inputs = replace(decisions.inputs, targets=evaluator.run(_targets(needy.node, composed=packed.hashes())))
     return decide(subject, inputs, decisions.mode), packed
 
@@ -83,23 +83,23 @@ def outgoing_versions(decisions: Decisions) -> DataFrame:
     """
     table, totals = decisions.subject.table, decisions.totals
     assert table is not None
-    identity, spark = RowIdentity(table.schema, decisions.subject.key), table.spark
+    identity, spark = table.identity(decisions.subject.key), table.spark
     # In a large first copy, every row is sent with the same version. `lacks` is null because a new version has all columns.
     if decisions.shared:  # this saves a shuffle of the whole table
         multiset, computed = decisions.inputs.multiset, {"key": F.expr(identity.key), "hash": F.expr(identity.hash)}
         rows = multiset.as_new_instances() if multiset else table.rows_by_file().withColumns(computed)
         return decisions.shared.add_to(rows, decisions.subject.writer).withColumn("lacks", F.lit(None).cast("array<string>"))
     sent = row_decisions.sent_versions(decisions.rows.frame(spark), settings=decisions.inputs.settings.frame(spark))
-    deletions = sent.where("hash is null").selectExpr("*", *_key_values(table.schema, identity))
+    deletions = sent.where("hash is null").selectExpr("*", *_key_values(identity))
     parts = [_with_values(decisions, table, sent)] if totals.sent_rows else []
     parts += [deletions] if totals.sent_deletions or not parts else []
     return union_all(*parts).withColumn("lacks", F.lit(None).cast("array<string>"))
 
 
-def _with_values(decisions: Decisions, table: UserTable, sent: DataFrame) -> DataFrame:
+def _with_values(decisions: Decisions, table: TableView, sent: DataFrame) -> DataFrame:
     """Return those of the `sent` versions that are not deletions, with the table's values."""
     packed, multiset, count = decisions.inputs.packed, decisions.inputs.multiset, decisions.totals.sent_rows
-    identity, inserted = RowIdentity(table.schema, decisions.subject.key), sent.where("hash is not null")
+    identity, inserted = table.identity(decisions.subject.key), sent.where("hash is not null")
     # `packed` has the changed rows, if only those were read. `multiset` has all rows of a table without a key.
     if packed:
         return packed.values(table.spark).drop("hash").join(hinted(inserted, count), "key")
@@ -158,9 +158,8 @@ def _written_rows(decisions: Decisions, composed: PackedRows | None) -> list[Dat
 
 def _removed_rows(decisions: Decisions) -> DataFrame:
     """Return the rows to delete from the table, flagged with `is_removal`. Of their values, only the key columns are set."""
-    schema, key = decisions.subject.schema, decisions.subject.key
     removed = _with_action(decisions, RowAction.REMOVE).select("key", "expected", F.lit(True).alias("is_removal"))
-    return removed.selectExpr("*", *_key_values(schema, RowIdentity(schema, key)))
+    return removed.selectExpr("*", *_key_values(decisions.subject.identity))
 
 
 def _with_action(decisions: Decisions, action: RowAction) -> DataFrame:
@@ -169,10 +168,10 @@ def _with_action(decisions: Decisions, action: RowAction) -> DataFrame:
     return rows.where(F.col("action") == action).withColumnRenamed("current", "expected")
 
 
-def _key_values(schema: StructType, identity: RowIdentity) -> list[str]:
+def _key_values(identity: RowIdentity) -> list[str]:
     """Return one SQL expression per column for a deleted row: the value decoded from `key` for a key column, or else null."""
-    decoded, names = identity.decoded_key(), columns.value_names(schema)
-    nulls = (f"CAST(NULL AS {columns.sql_type(each.dataType)})" for each in schema)
+    decoded, names = identity.decoded_key(), columns.value_names(identity.schema)
+    nulls = (f"CAST(NULL AS {columns.sql_type(each.dataType)})" for each in identity.schema)
     return [f"{decoded.get(index, null)} AS {names[index]}" for index, null in enumerate(nulls)]
 
 

@@ -16,9 +16,8 @@ from pfspark.spark.graph.dag import rule
 from pfspark.sync.table.comparing.decisions import Decisions, decide
 from pfspark.sync.table.comparing.values import readable_decisions, rows_to_write
 from pfspark.sync.table.delta import constraints
-from pfspark.sync.table.delta.user_table import UserTable
+from pfspark.sync.table.delta.view import TableView
 from pfspark.sync.table.rows.packed_rows import PackedRows
-from pfspark.sync.table.rows.row_identity import RowIdentity
 from pfspark.sync.table.rows.sizing import lazy
 
 
@@ -37,7 +36,7 @@ def leave_out_changes(decisions: Decisions, *, only_appends: bool) -> Decisions:
     )
 
 
-def leave_out_unfit_rows(decisions: Decisions, composed: PackedRows | None, table: UserTable | None) -> Decisions:
+def leave_out_unfit_rows(decisions: Decisions, composed: PackedRows | None, table: TableView | None) -> Decisions:
     """Return the decisions without the rows whose partition value Delta would alter, such as an empty string.
 
     Those keys wait, and are reported. Another engine can write such a value. That row is then left alone too, because rewriting
@@ -53,7 +52,7 @@ def leave_out_unfit_rows(decisions: Decisions, composed: PackedRows | None, tabl
     writes = rows_to_write(decisions, composed)
     keys = writes.where(f"NOT is_removal AND ({is_unfit})").select("key")
     if (totals.overwritten or totals.removed) and (was_unfit := constraints.unfit_partition(table, table.schema)):
-        identity = RowIdentity(table.schema, subject.key)
+        identity = table.identity(subject.key)
         # Without a key, a row is found by its hash, which a write has in the column `expected`.
         name, value = ("key", identity.key) if subject.key else ("expected", identity.hash)
         present = table.rows().where(was_unfit).selectExpr(f"{value} AS {name}")

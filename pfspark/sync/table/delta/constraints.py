@@ -20,7 +20,8 @@ from pfspark.storage.delta.quoting import column, identifier, literal
 from pfspark.storage.failures import SPARK_ERRORS, is_process_failure
 from pfspark.sync.table.delta import expressions, nested_nulls
 from pfspark.sync.table.delta.layouts import CONSTRAINT_PREFIX, Layout, is_constraint, read_layout
-from pfspark.sync.table.delta.user_table import TableName, UserTable
+from pfspark.sync.table.delta.names import TableName
+from pfspark.sync.table.delta.user_table import UserTable
 from pfspark.sync.table.delta.write_errors import is_failed_expression, storable_cause
 from pfspark.sync.table.remedies import UnresolvedError
 from pfspark.sync.table.rows import columns

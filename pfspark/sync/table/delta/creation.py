@@ -1,15 +1,21 @@
-"""Create an empty copy of a table with the source's layout, or with as much of it as this Spark can create."""
+"""Create a copy of a table: empty, with as much of the source's layout as this Spark can create, or else with its rows."""
 
 from __future__ import annotations
 
 from pyspark.sql import SparkSession
 from pyspark.sql.types import StructType
 
+from pfspark.spark.runtime.quiet_logging import suppress_error_logs
 from pfspark.storage.delta.quoting import column, literal, table_properties
+from pfspark.storage.failures import SPARK_ERRORS
 from pfspark.sync.table.delta import schema_changes
+from pfspark.sync.table.delta.details import CHANGE_FEED, COLUMN_MAPPING, CREATED_BY
 from pfspark.sync.table.delta.layout_changes import COLUMN_DEFAULTS, apply_layout, clustering_clause, first_failure
 from pfspark.sync.table.delta.layouts import Layout
-from pfspark.sync.table.delta.user_table import CHANGE_FEED, COLUMN_MAPPING, CREATED_BY, TableName, read_table
+from pfspark.sync.table.delta.names import TableName
+from pfspark.sync.table.delta.user_table import UserTable
+from pfspark.sync.table.delta.write_errors import TableChangedError, is_race
+from pfspark.sync.table.delta.writes import ROWS_PER_FILE, Writes
 from pfspark.sync.table.rows import columns
 
 _UNIFORM = "delta.universalformat."
@@ -34,7 +40,7 @@ def create_empty(spark: SparkSession, name: TableName, schema: StructType, wante
     if initial == wanted:
         return []
     omitted = ["its partitioning (this Spark refuses it)"] if wanted.partition_columns != initial.partition_columns else []
-    return [*omitted, *apply_layout(read_table(spark, name), wanted, schema)]
+    return [*omitted, *apply_layout(UserTable.read(spark, name), wanted, schema)]
 
 
 def _from_richest_to_plainest(layout: Layout) -> list[Layout]:
@@ -86,3 +92,21 @@ def _column_definition(name: str, schema: StructType, of_table: Layout) -> str:
     }
     kind = columns.sql_type(field.dataType) if field else "VOID"
     return " ".join((column(name), kind, *(each for each in clauses if clauses[each])))
+
+
+def create_filled(name: TableName, writes: Writes) -> None:
+    """Create a table with its rows. It gets a change feed, unless the name of a column prevents that."""
+    # Delta logs the properties of a new table, but not its `userMetadata`.
+    writer = writes.in_key_order().named(writes.schema).writeTo(name.sql).using("delta").tableProperty(CREATED_BY, writes.marker)
+    writer = writer.option("maxRecordsPerFile", str(ROWS_PER_FILE))
+    if schema_changes.needs_column_mapping(writes.schema):
+        writer = writer.tableProperty(COLUMN_MAPPING, "name")  # Delta 4.0 refuses rows, a mapping and a feed in one commit
+    elif schema_changes.allows_feed(writes.schema):
+        writer = writer.tableProperty(CHANGE_FEED, "true")
+    try:
+        with suppress_error_logs():
+            writer.create()
+    except SPARK_ERRORS as error:
+        if is_race(error):
+            raise TableChangedError from error
+        raise

@@ -23,10 +23,10 @@ from pfspark.spark.data.relation import Relation
 from pfspark.spark.execution.evaluator import Evaluator
 from pfspark.storage.delta.quoting import column, literal
 from pfspark.sync.table.delta import log_files
-from pfspark.sync.table.delta.user_table import COLUMN_MAPPING, UserTable, as_read
+from pfspark.sync.table.delta.details import COLUMN_MAPPING
+from pfspark.sync.table.delta.user_table import UserTable
 from pfspark.sync.table.rows import columns
 from pfspark.sync.table.rows.checksums import Checksum, sized_checksums
-from pfspark.sync.table.rows.row_identity import RowIdentity
 
 MAX_FILES = 10_000
 """The most files, and the most commits, that are read by name."""
@@ -146,7 +146,7 @@ def read_files(table: UserTable, files: Sequence[DataFile], in_files: StructType
             value = f"stored_{stored.names.index(in_file)}"
         value = f"CAST({value} AS {columns.sql_type(field.dataType)})"
         # `as_read` pads CHAR values and drops VOID fields, as for rows that are read through the table.
-        values.append(f"{as_read(value, table.declared_schema[field.name])} AS {name}")
+        values.append(f"{table.projection.as_read(value, field.name)} AS {name}")
     if not (locates or partitioned):
         return rows.select(*stored_values).selectExpr(*values)
     metadata = rows.metadataColumn("_metadata")  # the table may have a column of that name
@@ -161,7 +161,7 @@ def read_files(table: UserTable, files: Sequence[DataFile], in_files: StructType
 
 def net_checksum(evaluator: Evaluator, table: UserTable, changes: FileChanges, rows: int) -> Checksum:
     """Return the checksum of the added files minus that of the removed ones. They have about this many `rows`."""
-    row_hash = f"{RowIdentity(table.schema, ()).hash} AS hash"
+    row_hash = f"{table.identity().hash} AS hash"
 
     def hashes(files: Sequence[DataFile], others: Sequence[DataFile]) -> DataFrame:
         # A file that one commit has added and another has removed need not be read.

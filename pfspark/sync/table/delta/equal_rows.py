@@ -6,8 +6,6 @@ have their `value_names`.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-
 from pyspark.sql import DataFrame, Window
 from pyspark.sql import functions as F
 
@@ -17,44 +15,32 @@ from pfspark.spark.data import limits
 from pfspark.spark.data.conversion import to_records
 from pfspark.spark.data.relation import Relation
 from pfspark.spark.execution.evaluator import Evaluator
-from pfspark.storage.delta.quoting import column
-from pfspark.sync.table.delta.user_table import UserTable, as_values
+from pfspark.sync.table.delta.view import TableView
 from pfspark.sync.table.rows import columns
 from pfspark.sync.table.rows.bounds import Bounds, bounded_columns, bounds_of
-from pfspark.sync.table.rows.key_filter import ALL_KEYS
 from pfspark.sync.table.rows.packed_rows import pack
-from pfspark.sync.table.rows.row_identity import RowIdentity
 from pfspark.sync.table.rows.sizing import for_join, lazy, materialized
 
 MAX_BOUNDS = 8
 """The number of groups into which the rows are divided. Every batch of a change set carries the bounds of its removed rows."""
 
 
-def rows_like(evaluator: Evaluator, table: UserTable, listed: Relation) -> tuple[Relation, bool]:
+def rows_like(evaluator: Evaluator, table: TableView, listed: Relation) -> tuple[Relation, bool]:
     """Return a row of the table for each `listed` row that it has, and whether it has them all.
 
     The `estimated_rows` of `listed` must be exact.
     """
-    identity, count = RowIdentity(table.schema, ()), listed.estimated_rows
+    identity, count = table.identity(), listed.estimated_rows
     hashes = lazy(listed.frame(table.spark).selectExpr(f"{identity.hash} AS hash"), HASHES, count)
     wanted = materialized(evaluator, row_instances.count_copies(hashes.node), count)
-    near = rows_within(table, bounds_of_rows(table, evaluator.sized_dataframe(listed), count))
+    near = table.rows_within(bounds_of_rows(table, evaluator.sized_dataframe(listed), count))
     rows = row_instances.with_positions(near.join(for_join(table.spark, wanted), "hash")).where("position <= copies")
-    found = pack(
-        evaluator, rows.withColumn("key", F.lit("")), table.schema, identity, count=count, rows_read=table.estimated_rows
-    )
+    found = pack(evaluator, rows.withColumn("key", F.lit("")), identity, count=count, rows_read=table.estimated_rows)
     values = Relation(lambda spark: found.values(spark).select(*columns.value_names(table.schema)), estimated_rows=count)
     return values, materialized(evaluator, found.hashes(), count).count == count
 
 
-def rows_within(table: UserTable, bounds: Sequence[Bounds]) -> DataFrame:
-    """Return the table's rows within some bounds, with their `hash`."""
-    condition = ALL_KEYS.within(bounds, table.schema).condition(table.key_columns((), [*map(column, table.schema.names)]))
-    rows = as_values(table.declared_rows().where(condition), table.declared_schema)
-    return rows.withColumn("hash", F.expr(RowIdentity(table.schema, ()).hash))
-
-
-def bounds_of_rows(table: UserTable, rows: DataFrame, count: int) -> list[Bounds]:
+def bounds_of_rows(table: TableView, rows: DataFrame, count: int) -> list[Bounds]:
     """Return ranges of column values that together include all `rows`, of which there are about `count`.
 
     The rows are sorted into up to `MAX_BOUNDS` groups, or form one group if they are too many to sort in one task. Each group

@@ -16,9 +16,8 @@ from pfspark.rules import row_instances
 from pfspark.rules.row_instances import HASHES, POSITIONS, PREFIX, Candidates
 from pfspark.spark.data.relation import Relation
 from pfspark.spark.execution.evaluator import Evaluator
-from pfspark.sync.table.delta.user_table import UserTable
+from pfspark.sync.table.delta.view import TableView
 from pfspark.sync.table.rows.packed_rows import PackedRows, pack
-from pfspark.sync.table.rows.row_identity import RowIdentity
 from pfspark.sync.table.rows.sizing import for_join, hinted, lazy
 
 
@@ -49,7 +48,7 @@ class NewKeys:
 class Multiset:
     """All rows of a version of a table, by default the latest. `repeated` has the hashes that several of them have."""
 
-    table: UserTable
+    table: TableView
     version: int | None
     repeated: Relation
     new_keys: NewKeys
@@ -70,7 +69,7 @@ class Multiset:
 
     def _values(self, rows: DataFrame) -> DataFrame:
         """Add each row's `hash`, and its `position` among the rows with that hash."""
-        return self._with_positions(rows.withColumn("hash", F.expr(RowIdentity(self.table.schema, ()).hash)))
+        return self._with_positions(rows.withColumn("hash", F.expr(self.table.identity().hash)))
 
     def as_new_instances(self) -> DataFrame:
         """Return all rows with their `hash` and a new `key`, for a table none of whose rows the lake knows yet.
@@ -85,16 +84,16 @@ class Multiset:
         return self._values(self.table.rows()).join(wanted, ["hash", "position"]).drop("position")
 
 
-def read_multiset(evaluator: Evaluator, table: UserTable, new_keys: NewKeys, version: int | None = None) -> Multiset:
+def read_multiset(evaluator: Evaluator, table: TableView, new_keys: NewKeys, version: int | None = None) -> Multiset:
     """Find the rows that a table has several times. This reads it once."""
     hashes = lazy(table.hashes(version), HASHES, table.estimated_rows)
     return Multiset(table, version, evaluator.run_few(row_instances.repeated_hashes(hashes.node)), new_keys)
 
 
 def pack_appended(
-    evaluator: Evaluator, table: UserTable, appended: Relation, new_keys: NewKeys, rows_read: int = 0
+    evaluator: Evaluator, table: TableView, appended: Relation, new_keys: NewKeys, rows_read: int = 0
 ) -> PackedRows:
     """Give each row that users have appended a new key, and materialize the rows so that they are read only once."""
-    identity, count = RowIdentity(table.schema, ()), appended.estimated_rows
+    identity, count = table.identity(), appended.estimated_rows
     rows = row_instances.with_positions(appended.frame(table.spark).withColumn("hash", F.expr(identity.hash)))
-    return pack(evaluator, new_keys.add_to(rows), table.schema, identity, count=count, rows_read=max(count, rows_read))
+    return pack(evaluator, new_keys.add_to(rows), identity, count=count, rows_read=max(count, rows_read))

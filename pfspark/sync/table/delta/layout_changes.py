@@ -19,8 +19,9 @@ from pfspark.storage.delta.quoting import column, literal, table_properties
 from pfspark.storage.failures import SPARK_ERRORS, is_process_failure, short_cause
 from pfspark.sync.table.delta import schema_changes
 from pfspark.sync.table.delta.collisions import yielding_to_others
+from pfspark.sync.table.delta.details import APPEND_ONLY, COLUMN_MAPPING
 from pfspark.sync.table.delta.layouts import CONSTRAINT_PREFIX, Layout, is_constraint, not_null_check, read_layout
-from pfspark.sync.table.delta.user_table import APPEND_ONLY, COLUMN_MAPPING, UserTable, read_table
+from pfspark.sync.table.delta.user_table import UserTable
 from pfspark.sync.table.delta.write_errors import TableChangedError, is_race, storable_cause
 from pfspark.sync.table.rows import columns
 
@@ -60,7 +61,7 @@ def without_restrictions(table: UserTable, current: Layout, wanted: Layout) -> I
     kept = {name: value for name, value in wanted.properties.items() if name != APPEND_ONLY or not table.is_append_only}
     changes = [*removals(table, current, wanted.model_copy(update={"properties": kept}))]
     refused = [each.description for each in make_changes(table, changes)]
-    altered = read_table(table.spark, table.name) if changes else table
+    altered = table.read_again() if changes else table
     if (altered.detail.id, altered.schema) != (table.detail.id, table.schema):
         raise TableChangedError
     try:

@@ -17,7 +17,8 @@ from pyspark.sql import functions as F
 from pfspark.spark.data.conversion import to_records
 from pfspark.spark.runtime.requirements import STRICT_READ
 from pfspark.sync.table.delta.fallbacks import try_read
-from pfspark.sync.table.delta.user_table import EXACT_PATHS, UserTable
+from pfspark.sync.table.delta.names import EXACT_PATHS
+from pfspark.sync.table.delta.user_table import UserTable
 
 T = TypeVar("T")
 GENERATION_EXPRESSION = "delta.generationExpression"

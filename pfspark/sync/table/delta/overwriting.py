@@ -16,16 +16,15 @@ from pyspark.sql.types import StructType
 from pfspark.storage.delta.quoting import literal
 from pfspark.storage.failures import SPARK_ERRORS, is_process_failure, short_cause
 from pfspark.sync.table.delta import constraints, schema_changes
+from pfspark.sync.table.delta.details import CHANGE_FEED
 from pfspark.sync.table.delta.layouts import Layout
-from pfspark.sync.table.delta.table_writes import ROWS_PER_FILE, Writes, explaining_failures, latest_rows
-from pfspark.sync.table.delta.user_table import CHANGE_FEED, UserTable
+from pfspark.sync.table.delta.table_writes import explaining_failures, latest_rows
+from pfspark.sync.table.delta.user_table import UserTable
+from pfspark.sync.table.delta.writes import ROWS_PER_FILE, Writes
 from pfspark.sync.table.rows import checksums, columns
 from pfspark.sync.table.rows.checksums import Checksum
-from pfspark.sync.table.rows.row_identity import RowIdentity
 
 logger = logging.getLogger(__name__)
-
-_CLUSTERING_FEATURES = frozenset({"clustering", "liquid"})
 
 
 def has_shape(current: Layout, present: StructType, wanted: Layout, schema: StructType) -> bool:
@@ -36,11 +35,6 @@ def has_shape(current: Layout, present: StructType, wanted: Layout, schema: Stru
     # `column_names` also has the VOID columns, which the two schemas leave out.
     has_columns = present == schema and current.column_names(present) == wanted.column_names(schema)
     return has_columns and _keeps_files_and_expressions(current, wanted)
-
-
-def can_partition(table: UserTable) -> bool:
-    """Return whether an overwrite can give a table partition columns. A catalog refuses that once it has been clustered."""
-    return table.name.path is not None or _CLUSTERING_FEATURES.isdisjoint(table.detail.features)
 
 
 def overwrite(table: UserTable, writes: Writes, *, current: Layout, wanted: Layout, expected: Checksum | None) -> None:
@@ -82,7 +76,7 @@ def _failing_unless(table: UserTable, expected: Checksum, message: str) -> DataF
     In a union with the new rows, it aborts the overwrite if a user has changed the table meanwhile. It has no columns.
     """
     # The checksum is the number of rows and the sum of their hashes. `BD` marks a decimal literal.
-    hashed = latest_rows(table).selectExpr(f"{RowIdentity(table.schema, ()).hash} AS hash")
+    hashed = latest_rows(table).selectExpr(f"{table.identity().hash} AS hash")
     has_changed = f"rows != {expected.rows} OR hashes != {expected.hashes}BD"
     return checksums.aggregated(hashed).where(f"IF({has_changed}, raise_error({literal(message)}), false)").select()
 

@@ -15,7 +15,7 @@ from pfspark.errors import RefusedError
 from pfspark.spark.runtime.quiet_logging import suppress_error_logs
 from pfspark.storage.failures import SPARK_ERRORS, error_text, is_process_failure, short_cause
 from pfspark.storage.session_checks import is_databricks
-from pfspark.sync.table.delta.user_table import TableName
+from pfspark.sync.table.delta.names import TableName
 from pfspark.sync.table.remedies import UnresolvedError
 
 _POLICY_CONDITION = re.compile(r"\[\w*(?:ROW_LEVEL_SECURITY|ROW_FILTER|COLUMN_MASK|ROW_COLUMN_ACCESS)[\w.]*\]")

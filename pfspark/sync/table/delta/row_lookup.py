@@ -18,7 +18,7 @@ from pfspark.spark.graph.dag import rule
 from pfspark.storage.delta.quoting import column
 from pfspark.sync.table.delta import data_files, log_files
 from pfspark.sync.table.delta.data_files import DataFile
-from pfspark.sync.table.delta.user_table import UserTable, as_values
+from pfspark.sync.table.delta.user_table import UserTable
 from pfspark.sync.table.rows import columns
 from pfspark.sync.table.rows.key_filter import KeyFilter
 from pfspark.sync.table.rows.packed_rows import PackedRows, pack
@@ -36,20 +36,19 @@ def look_up_rows(evaluator: Evaluator, table: UserTable, key: Sequence[str], wan
     `keys` has ranges that include all these keys, by which Delta skips files. If that skips too few, only the key columns are
     scanned first, and then the files that have a match are read.
     """
-    identity = RowIdentity(table.schema, key)
-    condition = keys.condition(table.key_columns(key, [column(name) for name in table.schema.names]))
-    candidates = table.declared_rows().where(condition)
+    identity = table.identity(key)
+    candidates = table.declared_rows().where(table.projection.condition(keys, key))
 
     def packed(rows: DataFrame) -> PackedRows:
         keyed = rows.withColumn("key", F.expr(identity.key)).join(for_join(table.spark, wanted), "key", "left_semi")
-        return pack(evaluator, keyed, table.schema, identity, count=wanted.estimated_rows, rows_read=table.estimated_rows)
+        return pack(evaluator, keyed, identity, count=wanted.estimated_rows, rows_read=table.estimated_rows)
 
     # `attempt` returns None if the files cannot be read by name. All candidates are then read through the table.
     if _skips_too_little(table, candidates, wanted.estimated_rows):
         found = log_files.attempt(table, lambda: packed(_located_rows(evaluator, table, identity, candidates, wanted)))
         if found:
             return found
-    return packed(keys.of_values(as_values(candidates, table.declared_schema), identity))
+    return packed(keys.of_values(table.projection.values(candidates), identity))
 
 
 def _skips_too_little(table: UserTable, candidates: DataFrame, keys: int) -> bool:
@@ -81,11 +80,11 @@ def _located_rows(
             F.create_map(*partitions).cast("map<string,string>").alias("partition_values"),
         ).alias("_metadata"),
     )
-    keyed = as_values(located, table.declared_schema, "_metadata.*").withColumn("key", F.expr(identity.key))
+    keyed = table.projection.values(located, "_metadata.*").withColumn("key", F.expr(identity.key))
     matches = keyed.join(for_join(table.spark, wanted), "key", "left_semi")
     locations = evaluator.run_few(lazy(matches, _LOCATIONS, table.estimated_rows).node)
     if locations.is_empty:
-        return as_values(candidates, table.declared_schema).limit(0)
+        return table.projection.values(candidates).limit(0)
     files = [
         DataFile(unquote(row["file_path"]), dict(row["partition_values"]))
         for row in evaluator.collect(_one_per_file(locations.node)).to_pylist()

@@ -17,7 +17,8 @@ from pfspark.spark.runtime.quiet_logging import suppress_error_logs
 from pfspark.storage.delta.quoting import table_properties
 from pfspark.storage.failures import SPARK_ERRORS, error_text, is_process_failure
 from pfspark.sync.table.delta.collisions import yielding_to_others
-from pfspark.sync.table.delta.user_table import CHANGE_FEED, COLUMN_MAPPING, UserTable
+from pfspark.sync.table.delta.details import CHANGE_FEED, COLUMN_MAPPING
+from pfspark.sync.table.delta.user_table import UserTable
 from pfspark.sync.table.delta.write_errors import TableChangedError, is_race, storable_cause
 from pfspark.sync.table.rows import columns
 from pfspark.sync.table.rows.columns import Difference

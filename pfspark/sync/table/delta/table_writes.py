@@ -1,12 +1,7 @@
-"""Write the rows of a pass to a user's Delta table in one commit: create it, merge into it or append to it.
-
-A DataFrame of *writes* has a `key`, the hash of the row that the table is `expected` to have (null for an insertion),
-`is_removal`, and the `value_names` of the folder's portable schema. Each commit carries a marker.
-"""
+"""Append or merge the `Writes` of a pass into a user's Delta table, in one commit."""
 
 from __future__ import annotations
 
-import dataclasses
 import logging
 import threading
 import uuid
@@ -15,7 +10,6 @@ from contextlib import contextmanager
 
 from pyspark.sql import DataFrame, SparkSession, Window
 from pyspark.sql import functions as F
-from pyspark.sql import types as T
 
 from pfspark.errors import RefusedError
 from pfspark.rules import row_instances
@@ -27,7 +21,7 @@ from pfspark.storage.delta.quoting import column, literal
 from pfspark.storage.failures import SPARK_ERRORS, error_text, is_write_conflict, short_cause
 from pfspark.sync.table.delta import constraints, nested_nulls, schema_changes
 from pfspark.sync.table.delta.collisions import yielding_to_others
-from pfspark.sync.table.delta.user_table import CHANGE_FEED, COLUMN_MAPPING, CREATED_BY, TableName, UserTable, as_read, as_values
+from pfspark.sync.table.delta.user_table import UserTable
 from pfspark.sync.table.delta.write_errors import (
     TableBusyError,
     TableChangedError,
@@ -36,10 +30,9 @@ from pfspark.sync.table.delta.write_errors import (
     is_refusal,
     storable_cause,
 )
+from pfspark.sync.table.delta.writes import ROWS_PER_FILE, Writes
 from pfspark.sync.table.remedies import UnresolvedError
 from pfspark.sync.table.rows import columns
-from pfspark.sync.table.rows.bounds import bounded_columns
-from pfspark.sync.table.rows.key_filter import KeyFilter
 from pfspark.sync.table.rows.row_identity import RowIdentity
 from pfspark.sync.table.rows.sizing import hinted
 
@@ -48,69 +41,10 @@ _changing_padding = threading.Lock()
 """Keeps overlapping passes from restoring the setting out of order."""
 
 MERGE_ATTEMPTS = 3
-ROWS_PER_FILE = 250_000
-"""The most rows in a file of a first copy. Without deletion vectors, a change of one row rewrites its file."""
 MAX_PARTITIONS = 1_000
 """The most partitions that a MERGE names in its condition."""
 _UNRESOLVED_CHAR = "DELTA_MERGE_RESOLVED_ATTRIBUTE_MISSING_FROM_INPUT"
 _ALWAYS_GENERATED = "DELTA_IDENTITY_COLUMNS_EXPLICIT_INSERT_NOT_SUPPORTED"
-
-
-@dataclasses.dataclass(frozen=True)
-class Writes:
-    """The changes of one commit.
-
-    Attributes:
-        rows: The writes, in the `value_names` of the portable `schema`.
-        count: Their number.
-        key: The names of the key columns.
-        keys: A filter that accepts their keys.
-    """
-
-    rows: DataFrame
-    count: int
-    schema: T.StructType
-    key: Sequence[str]
-    marker: str
-    keys: KeyFilter
-
-    @property
-    def new_rows(self) -> DataFrame:
-        """The writes that insert or update a row."""
-        return self.rows.where("NOT is_removal")
-
-    def in_key_order(self) -> Writes:
-        """Return the writes with each partition sorted by the key columns, so that a file has a narrow range of them.
-
-        A table without a key is sorted by its first few date, timestamp and integer columns instead. Later deletions find their
-        rows by ranges of these columns, and can then skip most files.
-        """
-        names = columns.value_names(self.schema)
-        order = [names[index] for index in RowIdentity(self.schema, self.key).key_fields]
-        order = order or [each.value_name for each in bounded_columns(self.schema, ())]
-        return dataclasses.replace(self, rows=self.rows.sortWithinPartitions(*order)) if order else self
-
-    def named(self, schema: T.StructType) -> DataFrame:
-        """Return the written rows under the real column names of `schema`, converted to its types, without the other columns."""
-        return self.rows.selectExpr(*columns.converted_values(self.schema, schema)).toDF(*schema.names)
-
-
-def create(name: TableName, writes: Writes) -> None:
-    """Create a table with its rows. It gets a change feed, unless the name of a column prevents that."""
-    # Delta logs the properties of a new table, but not its `userMetadata`.
-    writer = writes.in_key_order().named(writes.schema).writeTo(name.sql).using("delta").tableProperty(CREATED_BY, writes.marker)
-    writer = writer.option("maxRecordsPerFile", str(ROWS_PER_FILE))
-    if schema_changes.needs_column_mapping(writes.schema):
-        writer = writer.tableProperty(COLUMN_MAPPING, "name")  # Delta 4.0 refuses rows, a mapping and a feed in one commit
-    elif schema_changes.allows_feed(writes.schema):
-        writer = writer.tableProperty(CHANGE_FEED, "true")
-    try:
-        with suppress_error_logs():
-            writer.create()
-    except SPARK_ERRORS as error:
-        if is_race(error):
-            raise TableChangedError from error
-        raise
 
 
 def append(table: UserTable, writes: Writes) -> None:
@@ -212,30 +146,44 @@ def _merge_statement(table: UserTable, writes: Writes, view: str, narrowing: Seq
     Its error message is the marker, which thereby enters the table's history as a part of the statement. A MERGE takes no
     `userMetadata` other than through a session setting. `narrowing` has further conditions on the target's partitions.
     """
-    targets = [column("target", each.name) for each in table.schema]
-    values = [as_read(target, table.declared_schema[each.name]) for target, each in zip(targets, table.schema, strict=True)]
-    sources = [f"source.{name}" for name in columns.value_names(table.schema)]
-    identity, failure = RowIdentity(table.schema, writes.key, values), f"raise_error({literal(writes.marker)})"
-    same_key = f"source.may_match AND {_same_key(table, identity, values, sources)}"
-    # Delta skips files by a condition on the target alone.
-    in_bounds = writes.keys.condition(table.key_columns(writes.key, targets))
+    names, failure = table.schema.names, f"raise_error({literal(writes.marker)})"
+    present = [table.projection.as_read(column("target", name), name) for name in names]
+    identity = RowIdentity(table.schema, writes.key, present)
+    same_key = f"source.may_match AND {_same_key(table, identity, present)}"
+    in_bounds = table.projection.condition(writes.keys, writes.key, "target")  # Delta skips files by the target alone
     # Delta evaluates the conditions of all clauses for every joined row, whether it has matched or not. A test for null cannot
     # tell these apart, because Spark removes it if the column is never null before the join.
     has_changed = f"{same_key} AND NOT (source.expected <=> {identity.hash})" if writes.key else "source.is_short"
-    has_updates = writes.key and not table.has_identity_column
-    updated = [index for index in range(len(sources)) if has_updates and index not in identity.key_fields]
-    declared = (table.declared_schema[name].dataType for name in table.schema.names)
-    new_values = [*map(nested_nulls.as_declared, sources, declared)]
-    assignments = ", ".join(f"{targets[index]} = {new_values[index]}" for index in updated)
-    inserted = [f"IF(source.expected IS NULL, {new_values[0]}, {failure})", *new_values[1:]]
+    [first, *others] = _new_values(table)
+    inserted = [f"IF(source.expected IS NULL, {first}, {failure})", *others]  # this fails if a row to change has gone
     return f"""
         MERGE INTO {table.name.sql} AS target USING {view} AS source ON {" AND ".join((same_key, in_bounds, *narrowing))}
         WHEN MATCHED AND IF({has_changed}, {failure}, source.is_removal) THEN DELETE
-        {f"WHEN MATCHED THEN UPDATE SET {assignments}" if assignments else ""}
-        WHEN NOT MATCHED THEN INSERT ({", ".join(column(each.name) for each in table.schema)}) VALUES ({", ".join(inserted)})"""
+        {_update_clause(table, writes.key)}
+        WHEN NOT MATCHED THEN INSERT ({", ".join(map(column, names))}) VALUES ({", ".join(inserted)})"""
 
 
-def _same_key(table: UserTable, identity: RowIdentity, targets: Sequence[str], sources: Sequence[str]) -> str:
+def _new_values(table: UserTable) -> list[str]:
+    """Return SQL for the value that each replicated column gets from the source of a MERGE."""
+    return [
+        nested_nulls.as_declared(f"source.{value}", table.declared_schema[name].dataType)
+        for value, name in zip(columns.value_names(table.schema), table.schema.names, strict=True)
+    ]
+
+
+def _update_clause(table: UserTable, key: Sequence[str]) -> str:
+    """Return the clause that updates the columns beside the key, or nothing if the source of the MERGE has no updates."""
+    if not key or table.has_identity_column:
+        return ""
+    assignments = [
+        f"{column('target', name)} = {value}"
+        for name, value in zip(table.schema.names, _new_values(table), strict=True)
+        if name.lower() not in key
+    ]
+    return f"WHEN MATCHED THEN UPDATE SET {', '.join(assignments)}" if assignments else ""
+
+
+def _same_key(table: UserTable, identity: RowIdentity, targets: Sequence[str]) -> str:
     """Return the SQL condition under which a row of the table has the key of a source row.
 
     It compares the key columns themselves, by which Delta can skip files. For floats and collated strings, SQL takes different
@@ -245,7 +193,8 @@ def _same_key(table: UserTable, identity: RowIdentity, targets: Sequence[str], s
         return f"{identity.hash} = source.expected"
     if not all(columns.is_compared_exactly(table.declared_schema[each.name]) for each in identity.key_fields.values()):
         return f"{identity.key} = source.key"
-    return " AND ".join(f"{targets[index]} = {sources[index]}" for index in identity.key_fields)
+    values = columns.value_names(table.schema)
+    return " AND ".join(f"{targets[index]} = source.{values[index]}" for index in identity.key_fields)
 
 
 def _partition_conditions(table: UserTable, writes: Writes) -> list[str]:
@@ -289,9 +238,9 @@ def latest_rows(table: UserTable, condition: str = "true") -> DataFrame:
     Raise TableChangedError if its columns have changed since `table` was opened.
     """
     rows = connect.statement(table.spark, f"SELECT * FROM {table.name.sql}")
-    if columns.portable(rows.schema) != table.schema:
+    if table.projection_of(rows).schema != table.schema:
         raise TableChangedError
-    return as_values(rows.where(condition), table.declared_schema)
+    return table.projection.values(rows.where(condition))
 
 
 def _present_rows(table: UserTable, writes: Writes) -> DataFrame:
@@ -300,9 +249,9 @@ def _present_rows(table: UserTable, writes: Writes) -> DataFrame:
     If the table has no key, return all rows whose `hash` is that of a row which is to be removed.
     """
     # The condition has ranges of column values that include the wanted rows, so that Delta can skip files.
-    rows = latest_rows(table, writes.keys.condition(table.key_columns(writes.key, [*map(column, table.schema.names)])))
+    rows = latest_rows(table, table.projection.condition(writes.keys, writes.key))
     # `rebound` moves the query to the session of the writes, with which it is joined.
-    rows, identity = rebound(rows, writes.rows.sparkSession), RowIdentity(table.schema, writes.key)
+    rows, identity = rebound(rows, writes.rows.sparkSession), table.identity(writes.key)
     if not writes.key:
         removed = writes.rows.selectExpr("expected AS hash")
         return rows.withColumn("hash", F.expr(identity.hash)).join(hinted(removed, writes.count), "hash", "left_semi")

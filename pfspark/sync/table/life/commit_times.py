@@ -11,14 +11,14 @@ from collections.abc import Sequence
 
 from pfspark.sync.table.delta import log_files
 from pfspark.sync.table.delta.history import LoggedCommit
-from pfspark.sync.table.delta.user_table import UserTable
+from pfspark.sync.table.delta.view import TableView
 from pfspark.sync.table.state.pass_state import State
 
 MAX_SKEW_MICROS = 600_000_000
 """How far the clock that dates a commit may be ahead of that of the pass."""
 
 
-def true_times(table: UserTable, commits: Sequence[LoggedCommit], last: State | None) -> dict[int, int]:
+def true_times(table: TableView, commits: Sequence[LoggedCommit], last: State | None) -> dict[int, int]:
     """Return the time of each of some commits by its version. Only a doubtful time takes a read of the log.
 
     If the log has no possible time either, the commit gets that of the `last` pass, so that it beats no later edit.

@@ -12,8 +12,9 @@ from typing import NamedTuple
 from pyspark.sql.types import StructType
 
 from pfspark.rules.row_decisions import Wait
+from pfspark.sync.table.delta.details import CREATED_BY
 from pfspark.sync.table.delta.history import LoggedCommit, Match
-from pfspark.sync.table.delta.user_table import CREATED_BY, UserTable
+from pfspark.sync.table.delta.view import TableView
 from pfspark.sync.table.life import Change
 from pfspark.sync.table.rows import columns
 from pfspark.sync.table.state.pass_state import State, UnsentRebuild
@@ -40,7 +41,7 @@ def creator_after(state: State | None) -> str:
     return f"pfspark after {state.step}" if state else "pfspark"
 
 
-def find_change(table: UserTable | None, state: State, commits: Sequence[LoggedCommit]) -> Finding:
+def find_change(table: TableView | None, state: State, commits: Sequence[LoggedCommit]) -> Finding:
     """Return what has happened to the table as a whole since `state` was stored, such as a drop, a rebuild or a lost column.
 
     Ordinary edits and added columns count as no change. `commits` are those that followed the state, newest first.
@@ -59,7 +60,7 @@ def find_change(table: UserTable | None, state: State, commits: Sequence[LoggedC
     return Finding(Change.REBUILT, "was rebuilt", rebuild) if rebuild.redefines else Finding(Change.OVERWRITTEN, rebuild=rebuild)
 
 
-def _unsent_rebuild(table: UserTable, state: State, commits: Sequence[LoggedCommit]) -> UnsentRebuild | None:
+def _unsent_rebuild(table: TableView, state: State, commits: Sequence[LoggedCommit]) -> UnsentRebuild | None:
     """Return the last of the `commits` that has discarded all rows, or else the rebuild that `state` has left unsent."""
     earlier = state.unsent_rebuild
     if not (overwrites := overwriting_commits(table, state, commits)):
@@ -78,12 +79,12 @@ def _unsent_rebuild(table: UserTable, state: State, commits: Sequence[LoggedComm
     )
 
 
-def overwriting_commits(table: UserTable, state: State, commits: Iterable[LoggedCommit]) -> list[LoggedCommit]:
+def overwriting_commits(table: TableView, state: State, commits: Iterable[LoggedCommit]) -> list[LoggedCommit]:
     """Return the commits in which a user has discarded all rows, as with TRUNCATE. The sync's last write does not count."""
     return [each for each in commits if table.is_overwritten_by(each) and not (each.marker and each.marker == state.marker)]
 
 
-def _other_log(table: UserTable, state: State, commits: Sequence[LoggedCommit]) -> Finding | None:
+def _other_log(table: TableView, state: State, commits: Sequence[LoggedCommit]) -> Finding | None:
     """Return None if the table's Delta log continues the one that the last pass saw, and otherwise what has replaced it."""
     recorded = state.commit
     assert recorded is not None
@@ -104,7 +105,7 @@ def _other_log(table: UserTable, state: State, commits: Sequence[LoggedCommit]) 
     return Finding(Change.REWOUND, f"{sign}, so its files were replaced")
 
 
-def _match(table: UserTable, state: State) -> Match:
+def _match(table: TableView, state: State) -> Match:
     """Return whether the table's log has the commit that the state has recorded, or another one of that version.
 
     The hash of the commit's file decides. If that is unavailable, the history does.
@@ -120,7 +121,7 @@ def _match(table: UserTable, state: State) -> Match:
     return table.history.match(recorded)
 
 
-def _has_lost_write(table: UserTable, state: State) -> bool:
+def _has_lost_write(table: TableView, state: State) -> bool:
     """Return whether the commit file of the sync's last write is empty, as it can be after a power failure.
 
     Delta reads such a file as a commit without an operation or changes, so the table lacks rows that the records say it has.
@@ -131,7 +132,7 @@ def _has_lost_write(table: UserTable, state: State) -> bool:
     return any(each.commit.version == version and not each.operation for each in table.history.commits)
 
 
-def _lost_column(table: UserTable, state: State, commits: Sequence[LoggedCommit]) -> str | None:
+def _lost_column(table: TableView, state: State, commits: Sequence[LoggedCommit]) -> str | None:
     """Return a clause about a column that was dropped, renamed or given an unsuitable type since the last pass, or None.
 
     A column that is missing only because of a RESTORE does not count. One that was dropped and added again does.
@@ -146,7 +147,7 @@ def _lost_column(table: UserTable, state: State, commits: Sequence[LoggedCommit]
     return _dropped_and_added(state.table_schema, commits)
 
 
-def _is_rolled_back(table: UserTable, state: State, commits: Iterable[LoggedCommit]) -> bool:
+def _is_rolled_back(table: TableView, state: State, commits: Iterable[LoggedCommit]) -> bool:
     """Return whether the table lacks columns only because of a RESTORE to a version before they were added or widened.
 
     That undoes their values like any other edit, and the next pass that writes the table brings the columns back.

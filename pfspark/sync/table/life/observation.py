@@ -13,7 +13,8 @@ from pfspark.sync.table.change_sets.listing import Folder, Listing, Position, li
 from pfspark.sync.table.change_sets.manifests import HeldDeletions
 from pfspark.sync.table.delta.history import History, LoggedCommit, Match
 from pfspark.sync.table.delta.layouts import Layout
-from pfspark.sync.table.delta.user_table import NotDeltaError, UserTable, open_table
+from pfspark.sync.table.delta.names import NotDeltaError
+from pfspark.sync.table.delta.view import TableView
 from pfspark.sync.table.life import Action
 from pfspark.sync.table.life.commit_times import true_times
 from pfspark.sync.table.request import Request
@@ -74,13 +75,13 @@ class Observation:
 
     request: Request
     lookup: Lookup
-    table: UserTable | None
+    table: TableView | None
     records: Records
     progress: Progress
     listing: Listing
     action: Action = Action.SYNCHRONIZE
     former_state: State | None = None
-    outdated_table: UserTable | None = None
+    outdated_table: TableView | None = None
     former_layout: Layout | None = None
     rebuild: Rebuild | None = None
 
@@ -90,7 +91,7 @@ class Observation:
         return self.listing.folder.incarnation
 
     @property
-    def written_table(self) -> UserTable | None:
+    def written_table(self) -> TableView | None:
         """The existing table that the pass would merge into or replace, or None if it must create one."""
         return self.table or self.outdated_table
 
@@ -216,7 +217,7 @@ def is_behind(listing: Listing, state: State | None) -> bool:
     return any(last.get(writer, START) < cursor for writer, cursor in state.cursors.items())
 
 
-def observe_table(request: Request, records: Records, history: History | None = None) -> tuple[UserTable | None, Progress]:
+def observe_table(request: Request, records: Records, history: History | None = None) -> tuple[TableView | None, Progress]:
     """Open the user's table, and find out from its history whether the last pass has completed its write.
 
     Return the table, or None if it does not exist, and the progress, which has the state from which this pass starts. The history
@@ -225,7 +226,7 @@ def observe_table(request: Request, records: Records, history: History | None = 
     """
     spark = request.store.tables.spark
     try:
-        table = open_table(spark, request.name, records.states[0].known_table if records.states else None, history)
+        table = TableView.find(spark, request.name, records.states[0].known_table if records.states else None, history)
     except NotDeltaError:
         if not (records.states and request.is_from_replicate):
             raise
@@ -252,7 +253,7 @@ def position_of(request: Request, state: State | None, folder: Folder) -> Positi
     return Position(folder, state.cursors) if request.is_full else state.position_in(folder)
 
 
-def _with_history_since(table: UserTable, state: State) -> UserTable:
+def _with_history_since(table: TableView, state: State) -> TableView:
     """Return the table with the history that shows its commits since a state, including any intended write."""
     if state.commit:
         return table.with_history_of(state.commit)
@@ -260,7 +261,7 @@ def _with_history_since(table: UserTable, state: State) -> UserTable:
     return table.with_history_from(state.intention.after if state.intention else 0)
 
 
-def _find_progress(records: Records, table: UserTable | None) -> Progress:
+def _find_progress(records: Records, table: TableView | None) -> Progress:
     """Return the state from which the pass starts, given that the last one may have been interrupted.
 
     If the latest state is only intended, the table's history decides. If it has a commit with that state's marker, the write took

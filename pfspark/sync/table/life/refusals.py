@@ -15,15 +15,15 @@ from pfspark.storage.delta.quoting import literal
 from pfspark.sync.table.change_sets.manifests import describe_key
 from pfspark.sync.table.delta.layouts import KEY_PROPERTY
 from pfspark.sync.table.delta.undo import restore_statements
-from pfspark.sync.table.delta.user_table import UserTable
+from pfspark.sync.table.delta.view import TableView
 from pfspark.sync.table.life import Change
 from pfspark.sync.table.request import Request
 from pfspark.sync.table.rows import columns
-from pfspark.sync.table.rows.row_identity import RowIdentity, is_usable_key
+from pfspark.sync.table.rows.row_identity import is_usable_key
 from pfspark.sync.table.state.pass_state import State
 
 
-def refuse_table(request: Request, change: Change, cause: str, *, table: UserTable | None, state: State | None) -> RefusedError:
+def refuse_table(request: Request, change: Change, cause: str, *, table: TableView | None, state: State | None) -> RefusedError:
     """Return the error for a table that was dropped, replaced or altered in a way that only its user can resolve.
 
     The message lists the user's choices. `cause` describes the change as a clause.
@@ -45,7 +45,7 @@ def refuse_table(request: Request, change: Change, cause: str, *, table: UserTab
     return RefusedError(f"Table {name} {cause}. Nothing was changed. {commands.choices()}")
 
 
-def refuse_rejection(request: Request, *, change: Change, table: UserTable | None, state: State | None) -> RefusedError:
+def refuse_rejection(request: Request, *, change: Change, table: TableView | None, state: State | None) -> RefusedError:
     """Return the error for a rejected drop or rebuild that a refill would undo only at the cost of this site's earlier edits."""
     message = (
         f"Table {request.name.shown} was not filled again, because another site has replaced the replicated rows without having "
@@ -90,7 +90,7 @@ def agreed_key(request: Request, recorded: tuple[str, ...] | None) -> tuple[str,
     return recorded
 
 
-def combined_schema(request: Request, folder: StructType, table: UserTable, key: tuple[str, ...], *, is_new: bool) -> StructType:
+def combined_schema(request: Request, folder: StructType, table: TableView, key: tuple[str, ...], *, is_new: bool) -> StructType:
     """Return the union of the table's columns and the replicated ones (`folder`), each in the wider of its types.
 
     Raise RefusedError if the table lacks a key column or two types are incompatible. A table that `is_new` to the folder is also
@@ -117,11 +117,10 @@ def combined_schema(request: Request, folder: StructType, table: UserTable, key:
     return schema
 
 
-def require_usable_key(request: Request, table: UserTable, key: tuple[str, ...]) -> None:
+def require_usable_key(request: Request, table: TableView, key: tuple[str, ...]) -> None:
     """Raise UsageError if the table lacks one of these key columns, or if its type cannot be a key."""
     try:
-        # The constructor validates the key.
-        RowIdentity(table.schema, key)
+        table.identity(key)
     except UsageError as error:
         names = [each.lower() for each in table.schema.names]
         guess = tuple(sorted({close for each in key for close in get_close_matches(each, names, 1)}))

@@ -13,8 +13,7 @@ from pfspark.sync.control.holds import Holds
 from pfspark.sync.control.options import Options
 from pfspark.sync.control.requests import Command
 from pfspark.sync.records import digest
-from pfspark.sync.table.delta.layouts import read_layout
-from pfspark.sync.table.delta.user_table import APPEND_ONLY
+from pfspark.sync.table.delta.details import APPEND_ONLY
 from pfspark.sync.table.life import Action, Change, Facts, FolderChange, Loss, Rivalry, next_action, reseeding, verdicts
 from pfspark.sync.table.life.identity import RECREATED, Finding, find_change
 from pfspark.sync.table.life.key_choice import key_for_reseed
@@ -213,7 +212,7 @@ def _has_same_definition(observed: Observation) -> bool:
         return False
     if table.schema != listing.schema(listing.complete) or key_for_reseed(observed) != state.key:
         return False
-    layout = read_layout(table)  # the folder has the source's latest layout, and older copies have the one that they inherited
+    layout = table.layout()  # the folder has the source's latest layout, and older copies have the one that they inherited
     has_same_parts = layout.digests() == listing.layout.digests() and (
         state.inherited is None or layout.has_digests(state.inherited)
     )

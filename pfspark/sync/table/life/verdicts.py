@@ -17,7 +17,7 @@ from pfspark.spark.execution.evaluator import Evaluator
 from pfspark.spark.graph.dag import rule
 from pfspark.sync.control.holds import HELD, Holds
 from pfspark.sync.control.requests import Command
-from pfspark.sync.table.delta.user_table import UserTable
+from pfspark.sync.table.delta.view import TableView
 from pfspark.sync.table.life.observation import Observation
 from pfspark.sync.table.state.pass_state import UnsentRebuild
 
@@ -54,7 +54,7 @@ def entry_of_table(observed: Observation) -> Relation:
     return single_entry(observed, Wait.SEND, f"rebuild {state.step} {id_of_rows(table)}", "the rebuilt table")
 
 
-def id_of_rows(table: UserTable) -> str:
+def id_of_rows(table: TableView) -> str:
     """Return a text that changes whenever the table's rows may have."""
     changes = (each.commit.version for each in table.history.commits if each.changes_rows)
     return f"{table.detail.id} {next(changes, 0)}"

@@ -15,8 +15,8 @@ from pfspark.sync.table.change_sets.listing import latest_announcement
 from pfspark.sync.table.change_sets.manifests import Manifest
 from pfspark.sync.table.change_sets.rewriting import altered_parts
 from pfspark.sync.table.delta import layouts
+from pfspark.sync.table.delta.details import CREATED_BY
 from pfspark.sync.table.delta.layouts import Layout, is_followed
-from pfspark.sync.table.delta.user_table import CREATED_BY
 from pfspark.sync.table.life import Action
 from pfspark.sync.table.life.observation import Observation
 from pfspark.sync.table.planning.situation import Writer

@@ -10,7 +10,7 @@ from pfspark.query.state.readiness import waits
 from pfspark.rules.row_decisions import Situation
 from pfspark.sync.table.change_sets import generations
 from pfspark.sync.table.delta.history import LoggedCommit
-from pfspark.sync.table.delta.user_table import open_table
+from pfspark.sync.table.delta.view import TableView
 from pfspark.sync.table.life import Action
 from pfspark.sync.table.life.observation import Observation
 from pfspark.sync.table.notices import Notice
@@ -44,7 +44,7 @@ def find_obstacle(observed: Observation, classified: Classification) -> Notice |
         return None
     if observed.table is None:
         if observed.records.states:
-            open_table(request.store.tables.spark, request.name)  # this fails if a view has taken the table's name
+            TableView.find(request.store.tables.spark, request.name)  # this fails if a view has taken the table's name
         if observed.progress.abandoned is None:  # otherwise the files are those of an interrupted creation
             request.name.require_no_files(request.store.tables.spark)
         if not options.receives:

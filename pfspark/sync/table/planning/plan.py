@@ -15,11 +15,12 @@ from pfspark.sync.records import digest
 from pfspark.sync.table.change_sets import rewriting
 from pfspark.sync.table.change_sets.manifests import Manifest
 from pfspark.sync.table.delta import schema_changes
+from pfspark.sync.table.delta.details import CREATED_BY
 from pfspark.sync.table.delta.history import LoggedCommit
 from pfspark.sync.table.delta.keyless import NewKeys
-from pfspark.sync.table.delta.layouts import Layout, read_layout
+from pfspark.sync.table.delta.layouts import Layout
 from pfspark.sync.table.delta.schema_changes import Prerequisite
-from pfspark.sync.table.delta.user_table import CREATED_BY, UserTable
+from pfspark.sync.table.delta.view import TableView
 from pfspark.sync.table.life import Action, refusals
 from pfspark.sync.table.life.observation import Observation
 from pfspark.sync.table.planning import layout_source
@@ -27,6 +28,7 @@ from pfspark.sync.table.planning.layout_source import Alteration
 from pfspark.sync.table.planning.situation import Classification, Writer
 from pfspark.sync.table.rows import columns
 from pfspark.sync.table.rows.columns import Difference
+from pfspark.sync.table.rows.row_identity import RowIdentity
 from pfspark.sync.table.state.pass_state import State
 
 MAX_IDLE_COMMITS = 5
@@ -52,6 +54,11 @@ class Columns:
     missing: Sequence[Difference] = ()
     preparations: Sequence[str] = ()
     prerequisites: Sequence[Prerequisite] = ()
+
+    @property
+    def identity(self) -> RowIdentity:
+        """The expressions for the key and the hash of a row that has the columns of both sides."""
+        return RowIdentity(self.schema, self.key)
 
 
 @dataclass(frozen=True)
@@ -171,11 +178,11 @@ class Plan:
             return None
         has_announced = any(each.layout for each in self.writer.change_sets)
         if not has_announced and (self.starts_generation or len(observed.listing.sets) == len(self.writer.change_sets)):
-            return read_layout(observed.table) if observed.request.options.sends else None
+            return observed.table.layout() if observed.request.options.sends else None
         announced = layout_source.last_own_announcement(observed, self.writer)
         if not (announced and (self.situation.is_recovery or layout_source.may_have_unsent_layout(observed))):
             return None
-        return None if (layout := read_layout(observed.table)) == announced.layout else layout
+        return None if (layout := observed.table.layout()) == announced.layout else layout
 
     @property
     def new_layout(self) -> Layout | None:
@@ -203,7 +210,7 @@ class Plan:
         table = self.observed.table
         if not (table and self.layout_to_follow and self.is_copy):
             return None
-        inherited = layout_source.inherited_digests(self.observed, current := read_layout(table))
+        inherited = layout_source.inherited_digests(self.observed, current := table.layout())
         return layout_source.plan_alteration(current, self.layout_to_follow, inherited, self.columns.schema)
 
     @property
@@ -310,7 +317,7 @@ def _combine_columns(observed: Observation, situation: Situation) -> Columns:
     )
 
 
-def is_created_by_sync(table: UserTable) -> bool:
+def is_created_by_sync(table: TableView) -> bool:
     """Return whether a sync, rather than a user, has created the table, and so has chosen its properties.
 
     A table property normally says so. A table at a path may show it only by the sync's tag on its first commit.

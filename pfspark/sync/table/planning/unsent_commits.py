@@ -7,7 +7,7 @@ from itertools import groupby, takewhile
 from typing import NamedTuple
 
 from pfspark.sync.table.delta.history import Commit, LoggedCommit, Match
-from pfspark.sync.table.delta.user_table import UserTable
+from pfspark.sync.table.delta.view import TableView
 from pfspark.sync.table.life.observation import SEARCHED_COMMITS, Observation
 from pfspark.sync.table.planning.plan import is_created_by_sync
 from pfspark.sync.table.state.commit_notes import CommitNote
@@ -16,7 +16,7 @@ from pfspark.sync.table.state.commit_notes import CommitNote
 class UnsentCommits(NamedTuple):
     """Some `commits`, newest first, and the `table` with a history that has them."""
 
-    table: UserTable
+    table: TableView
     commits: Sequence[LoggedCommit]
 
     @property
@@ -28,7 +28,7 @@ class UnsentCommits(NamedTuple):
         return [(each[0] - 1, each[-1]) for each in series]
 
 
-def find_unsent_commits(observed: Observation, table: UserTable) -> UnsentCommits | None:
+def find_unsent_commits(observed: Observation, table: TableView) -> UnsentCommits | None:
     """Return the commits whose rows the folder may lack, or None if the history does not show them all.
 
     These are the users' commits that are not known to be sent, and the latest writes of the sync if the folder has lost what they
@@ -48,7 +48,7 @@ def find_unsent_commits(observed: Observation, table: UserTable) -> UnsentCommit
     return UnsentCommits(table, [each for each in changing if each.commit.version not in explained])
 
 
-def _last_sent_version(observed: Observation, table: UserTable, writes: Sequence[LoggedCommit]) -> int | None:
+def _last_sent_version(observed: Observation, table: TableView, writes: Sequence[LoggedCommit]) -> int | None:
     """Return the latest version of the table up to which the folder has all its edits, or None if none is known."""
     notes = (note for each in writes if (note := CommitNote.of(each)) and note.sent_up_to is not None)
     noted = next((each.sent_up_to for each in notes if observed.listing.has_all_applied(each.cursors)), None)

@@ -44,9 +44,7 @@ class PackedRows:
         return rows.select("key", "hash", *columns.value_names(self.schema))
 
 
-def pack(
-    evaluator: Evaluator, rows: DataFrame, schema: StructType, identity: RowIdentity, *, count: int, rows_read: int
-) -> PackedRows:
+def pack(evaluator: Evaluator, rows: DataFrame, identity: RowIdentity, *, count: int, rows_read: int) -> PackedRows:
     """Hash and encode rows that have a `key` and the columns `c0`, `c1`, ..., and materialize the resulting batches.
 
     `count` estimates the number of these rows, and `rows_read` the number that Spark scans to produce them.
@@ -54,7 +52,7 @@ def pack(
     # The encoding has columns for replication metadata, of which only `hash` is needed here.
     unused = {each.name: F.lit(None).cast(each.dataType) for each in struct(encoding.VERSION_COLUMNS)}
     hashed = rows.withColumns(unused | {"hash": F.expr(identity.hash)})
-    is_few = count <= FEW_ROWS
+    is_few, schema = count <= FEW_ROWS, identity.schema
     encoded = encoding.encode(hashed.repartition(1) if is_few else hashed, schema, stores_keys=True, lists_keys=True)
     batches = lazy(encoded, encoding.WITH_KEYS, rows_read).node
     return PackedRows(evaluator.run_few(batches, FEW_BATCHES) if is_few else evaluator.run(batches), schema)

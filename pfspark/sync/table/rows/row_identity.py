@@ -34,7 +34,7 @@ class RowIdentity:
 
     def __init__(self, schema: T.StructType, key: Iterable[str], values: Sequence[str] = ()) -> None:
         """Raise UsageError if a key column is unknown or has an unsuitable type."""
-        self._schema, self._values = schema, values or value_names(schema)
+        self.schema, self._values = schema, values or value_names(schema)
         self.key_fields: dict[int, T.StructField] = {}
         for name in sorted(key, key=str.lower):
             if (field := field_named(schema, name)) is None:
@@ -67,7 +67,7 @@ class RowIdentity:
     @property
     def hash(self) -> str:
         """SQL for a 64-bit hash of all values of a row."""
-        return _hash_of_fields(zip(self._values, self._schema, strict=True), 0)
+        return _hash_of_fields(zip(self._values, self.schema, strict=True), 0)
 
     @property
     def name(self) -> str:
@@ -92,7 +92,7 @@ class RowIdentity:
         """SQL for a row as text for people, such as `id=7, note=The start of a long va...`, which may lack the last columns."""
         parts = (
             f"concat({literal(each.name + '=')}, coalesce({_shortened(_for_people(value, each.dataType), _VALUE_CHARS)}, 'null'))"
-            for value, each in [*zip(self._values, self._schema, strict=True)][: _SHOWN_CHARS // len(", a=")]
+            for value, each in [*zip(self._values, self.schema, strict=True)][: _SHOWN_CHARS // len(", a=")]
         )
         return _shortened(f"concat_ws(', ', {', '.join(parts)})", _SHOWN_CHARS)
 

@@ -17,7 +17,8 @@ from pfspark.storage import locations
 from pfspark.sync.control.exclusion import Renew
 from pfspark.sync.control.health import forget, sync_id
 from pfspark.sync.store import AnyStore
-from pfspark.sync.table.delta.user_table import NotDeltaError, TableName, UserTable, open_table
+from pfspark.sync.table.delta.names import NotDeltaError, TableName
+from pfspark.sync.table.delta.view import TableView
 from pfspark.sync.table.request import Request
 from pfspark.sync.table.state.records import Records, read_records
 
@@ -37,17 +38,17 @@ def records_of(store: AnyStore, health: Health) -> Records:
     return read_records(store.tables, Evaluator(store.tables.session, store.runner.materializer), health.table.pair)
 
 
-def open_named(store: AnyStore, sql: str) -> UserTable | None:
+def open_named(store: AnyStore, sql: str) -> TableView | None:
     """Return the Delta table with the SQL name that a health has recorded, or None if there is none."""
     spark = store.tables.spark
     try:
-        return open_table(spark, TableName(sql, *locations.resolve_table(spark, sql)))
+        return TableView.find(spark, TableName(sql, *locations.resolve_table(spark, sql)))
     except NotDeltaError as error:
         logger.info("No table has the former name: %s", error)
         return None
 
 
-def is_same_table(store: AnyStore, former: Health, table: UserTable | None) -> bool:
+def is_same_table(store: AnyStore, former: Health, table: TableView | None) -> bool:
     """Return whether a table is the one that a sync has recorded under its former name, and not a copy of it.
 
     It must have the recorded Delta table ID, or the recorded commit in its history. It is a copy if the former name still has a
@@ -82,7 +83,7 @@ def take_over(request: Request, former: Health, renew: Renew) -> None:
     forget(store.tables, former)
 
 
-def follow_move(request: Request, table: UserTable | None, renew: Renew) -> bool:
+def follow_move(request: Request, table: TableView | None, renew: Renew) -> bool:
     """Take over the records that a table has under a former name, if any. Return whether there were some."""
     store = request.store
     syncs = sync_health.read(store.runner.last_snapshot(), org=store.org, store=store.name) if table else []

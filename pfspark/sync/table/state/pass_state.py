@@ -21,9 +21,10 @@ from pfspark.sync.records import digest
 from pfspark.sync.table.change_sets.generations import Generation
 from pfspark.sync.table.change_sets.listing import Folder, Position
 from pfspark.sync.table.change_sets.manifests import Manifest, SharedVersion
+from pfspark.sync.table.delta.details import Detail, Known
 from pfspark.sync.table.delta.history import Commit
 from pfspark.sync.table.delta.layouts import Layout
-from pfspark.sync.table.delta.user_table import Detail, Known, UserTable
+from pfspark.sync.table.delta.view import TableView
 from pfspark.sync.table.notices import StoredNotice
 from pfspark.sync.table.rows import columns
 from pfspark.sync.table.rows.checksums import Checksum
@@ -103,7 +104,7 @@ class TablePosition:
         detail: Its properties, unless the pass has changed them.
         stamp: The `local_files.commit_stamp` of that version.
         written: The version that has the `marker`, unless an earlier release has written it.
-        padded_columns: Its `UserTable.padded_columns`, unless an earlier release has left the state.
+        padded_columns: Its `TableView.padded_columns`, unless an earlier release has left the state.
         inherited: The `Layout.digests` of what it has got from the replicated table, if they are known.
         altering: The digests that the sync is giving some parts of its layout. That of a part to remove is empty.
         is_copy: Whether it has its definition from the replicated table, or None until a pass needs to know.
@@ -144,7 +145,7 @@ class TablePosition:
         """The parsed `columns`."""
         return columns.parsed(self.columns)
 
-    def at_commit(self, table: UserTable, commit: Commit) -> Self:
+    def at_commit(self, table: TableView, commit: Commit) -> Self:
         """Return this position moved to one of its table's commits.
 
         It keeps any ID that it has, because a table that was replaced since that commit has another.
@@ -152,11 +153,11 @@ class TablePosition:
         stamp = local_files.commit_stamp(table.detail.location, commit.version)
         return replace(self, table_id=self.table_id or table.detail.id, commit=commit, stamp=stamp)
 
-    def with_definition_of(self, table: UserTable) -> Self:
+    def with_definition_of(self, table: TableView) -> Self:
         """Return this position with a table's columns and properties."""
         return replace(self, columns=table.schema.jsonValue(), detail=table.detail)
 
-    def at_latest_commit(self, table: UserTable) -> Self:
+    def at_latest_commit(self, table: TableView) -> Self:
         """Return this position moved to a table as it is now, whose rows the records must describe."""
         return replace(self, table_id=table.detail.id).at_commit(table, table.commit).with_definition_of(table)
 
@@ -386,7 +387,7 @@ class State(TablePosition, FolderPosition, PassSummary):
         """Return the state to store before a write to the table, which will carry the `marker`."""
         return replace(self, is_intended=True, intention=intention, marker=marker)
 
-    def with_write_found(self, table: UserTable, write: Commit) -> State:
+    def with_write_found(self, table: TableView, write: Commit) -> State:
         """Return this intended state as it counts now that the table's history shows its `write`, but before that is checked."""
         return replace(self, table_id=table.detail.id, commit=self.commit or write)
 
@@ -428,7 +429,7 @@ class State(TablePosition, FolderPosition, PassSummary):
         """Return the state that follows the statements for the parts in `altering`. `notices` describe those that have failed."""
         return replace(self._next(), inherited=inherited, altering={}, layout_notices=notices, detail=None)
 
-    def after_unrecorded_reseed(self, table: UserTable, sent: Manifest) -> State:
+    def after_unrecorded_reseed(self, table: TableView, sent: Manifest) -> State:
         """Return this state moved to the version of a table that a reseed has `sent`, although it could not store its state."""
         moved = replace(self, table_id=table.detail.id, commit=sent.commit, columns=sent.columns, key=sent.key, stamp="")
         return replace(moved, detail=None, marker=None, written=None, confirms=None, unsent_rebuild=None)

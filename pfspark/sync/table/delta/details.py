@@ -1,0 +1,95 @@
+"""What `DESCRIBE DETAIL` says about a user's table, and the table properties that a sync interprets."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Any, NamedTuple
+
+from pydantic import BaseModel
+from pyspark.sql import DataFrame, SparkSession
+from pyspark.sql.types import StructType
+
+from pfspark.spark import connect
+from pfspark.spark.data.conversion import to_records
+from pfspark.spark.runtime.tuning import BULK_ROWS
+from pfspark.sync.table.delta.history import Commit
+from pfspark.sync.table.delta.names import TableName
+
+APPEND_ONLY = "delta.appendOnly"
+CHANGE_FEED, COLUMN_MAPPING = "delta.enableChangeDataFeed", "delta.columnMapping.mode"
+CREATED_BY = "pfspark.createdBy"
+"""The table property that marks a table as created by a sync. Only in such a table may a pass enable Delta features."""
+BYTES_PER_ROW = 50
+"""A guess by which a table's size selects the session for its queries."""
+
+
+class Detail(BaseModel, frozen=True):
+    """The result of `DESCRIBE DETAIL`.
+
+    That statement takes no version, so it can describe another one than the pass reads. It may select a method or a session, but
+    must never decide which rows the table has. A state keeps it, so it has only the `properties` that Delta or a sync interprets.
+    """
+
+    id: str
+    location: str
+    size: int
+    files: int
+    properties: dict[str, str]
+    features: list[str]
+    partition_columns: list[str]
+    clustering_columns: list[str]
+    comment: str | None = None
+    clusters_automatically: bool = False
+
+
+def read_detail(spark: SparkSession, name: TableName) -> Detail:
+    """Run `DESCRIBE DETAIL`, and return its result. Fields that only some releases of Delta have get defaults."""
+    [row] = connect.describe(spark, f"DESCRIBE DETAIL {name.sql}", _detail_rows)
+    return Detail(
+        id=row["id"],
+        location=row["location"],
+        size=row["sizeInBytes"],
+        files=row["numFiles"],
+        properties=_interpreted(row["properties"]),
+        features=row.get("tableFeatures") or [],
+        partition_columns=row["partitionColumns"] or [],
+        clustering_columns=row.get("clusteringColumns") or [],
+        comment=row["description"],
+        clusters_automatically=bool(row.get("clusterByAuto")),
+    )
+
+
+def detail_from_properties(spark: SparkSession, name: TableName) -> Detail:
+    """Describe a table that refuses `DESCRIBE DETAIL`. Its ID is unknown, so only its history tells it from a successor."""
+    properties = _interpreted((row[0], row[1]) for row in spark.sql(f"SHOW TBLPROPERTIES {name.sql}").collect())
+    # The size is unknown too. Assume one that selects the Spark settings for large tables.
+    size = BULK_ROWS * BYTES_PER_ROW
+    return Detail(
+        id=name.sql,
+        location="",
+        size=size,
+        files=1,
+        properties=properties,
+        features=[],
+        partition_columns=[],
+        clustering_columns=[],
+    )
+
+
+def _interpreted(properties: Iterable[tuple[str, str]]) -> dict[str, str]:
+    """Return only the table properties that Delta or pfspark interprets."""
+    return {key: value for key, value in dict(properties).items() if key.startswith(("delta.", "pfspark."))}
+
+
+def _detail_rows(detail: DataFrame) -> list[dict[str, Any]]:
+    """Collect the result of `DESCRIBE DETAIL` as dictionaries, without its two timestamps."""
+    return to_records(detail.drop("createdAt", "lastModified"))
+
+
+class Known(NamedTuple):
+    """What an earlier pass has found out about a table at a commit. `stamp` is a hash of that commit's log file, or empty."""
+
+    commit: Commit
+    detail: Detail
+    schema: StructType
+    stamp: str = ""

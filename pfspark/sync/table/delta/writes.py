@@ -1,0 +1,60 @@
+"""The rows that a pass writes to a user's table in one commit, which carries a marker.
+
+A DataFrame of *writes* has a `key`, the hash of the row that the table is `expected` to have (null for an insertion),
+`is_removal`, and the `value_names` of the folder's portable schema.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import Sequence
+
+from pyspark.sql import DataFrame
+from pyspark.sql import types as T
+
+from pfspark.sync.table.rows import columns
+from pfspark.sync.table.rows.bounds import bounded_columns
+from pfspark.sync.table.rows.key_filter import KeyFilter
+from pfspark.sync.table.rows.row_identity import RowIdentity
+
+ROWS_PER_FILE = 250_000
+"""The most rows in a file of a first copy. Without deletion vectors, a change of one row rewrites its file."""
+
+
+@dataclasses.dataclass(frozen=True)
+class Writes:
+    """The changes of one commit.
+
+    Attributes:
+        rows: The writes, in the `value_names` of the portable `schema`.
+        count: Their number.
+        key: The names of the key columns.
+        keys: A filter that accepts their keys.
+    """
+
+    rows: DataFrame
+    count: int
+    schema: T.StructType
+    key: Sequence[str]
+    marker: str
+    keys: KeyFilter
+
+    @property
+    def new_rows(self) -> DataFrame:
+        """The writes that insert or update a row."""
+        return self.rows.where("NOT is_removal")
+
+    def in_key_order(self) -> Writes:
+        """Return the writes with each partition sorted by the key columns, so that a file has a narrow range of them.
+
+        A table without a key is sorted by its first few date, timestamp and integer columns instead. Later deletions find their
+        rows by ranges of these columns, and can then skip most files.
+        """
+        names = columns.value_names(self.schema)
+        order = [names[index] for index in RowIdentity(self.schema, self.key).key_fields]
+        order = order or [each.value_name for each in bounded_columns(self.schema, ())]
+        return dataclasses.replace(self, rows=self.rows.sortWithinPartitions(*order)) if order else self
+
+    def named(self, schema: T.StructType) -> DataFrame:
+        """Return the written rows under the real column names of `schema`, converted to its types, without the other columns."""
+        return self.rows.selectExpr(*columns.converted_values(self.schema, schema)).toDF(*schema.names)
