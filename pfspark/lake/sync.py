@@ -213,7 +213,7 @@ class Sync:
             key: Column or columns that identify a row, or False if the table has none. The folder's first pass records that,
                 and later ones may omit it.
             direction: `"send"` or `"pull"` changes only the lake, `"receive"` or `"push"` only the table, and `"both"` either.
-            delete: Also apply deletions, in the same direction.
+            delete: Also apply deletions and rebuilds, in the same direction.
             max_delete: Hold the deletions of a pass that has more than this many, if they are also over half of the rows.
                 Defaults to 100.
             full: Compare all rows, instead of those that the table's change feed lists.
@@ -244,8 +244,8 @@ class Sync:
             UsageError: If a value is invalid, the store or folder is unknown, the key is missing or unsuitable, the table is not
                 a Delta table, or a pull finds no table.
             OtherWriterError: If another sync of the same table is running in this lake.
-            RefusedError: If the table was dropped or replaced, its key or columns conflict with the folder's, a constraint
-                refuses a row, or the store is retired, has no replica or belongs to another host.
+            RefusedError: If the table was dropped or rebuilt and the call cannot send that, its key or columns conflict with the
+                folder's, a constraint refuses a row, or the store is retired, has no replica or belongs to another host.
             LakeError: If the table or the lake cannot be read or written, in which case the next call resumes, or if the table
                 is in a warehouse that is deleted when the process exits.
         """
@@ -271,9 +271,13 @@ class Sync:
             opened = open_store(self._context, org, store, folder, options)
         argument = as_argument(name.shown, name.path, locations.split_schema(name.sql))
         call = "sync", argument, "--as", "table", "--store", store, "--folder", folder
-        call_options, usual = optional(org=org, policy_exempt=policy_exempt), Grant(direction="pull", delete=False)
-        commands = Commands((*call, *call_options), tables.where, options, key=names, usual=usual)
-        request = Request(opened, name, names, options, commands, full or verify, policy_exempt, is_keyless=names == ())
+        call_options, default = optional(org=org, policy_exempt=policy_exempt), Grant(direction="pull", delete=False)
+        commands = Commands(
+            (*call, *call_options), tables.where, options, key=names, usual=default, default=default, runs_rounds=False
+        )
+        request = Request(
+            opened, name, names, options, commands, full or verify, policy_exempt, is_keyless=names == (), insists_on_key=True
+        )
         if verify:
             return verify_table(request, reports)
         is_delegable = not reseed or names is None  # a request has no key

@@ -113,8 +113,7 @@ def test_table_that_is_created_again_during_a_pass_sends_nothing(pair, monkeypat
         require_current(observed, **options)
 
     monkeypatch.setattr("pfspark.sync.table.table_pass.require_current", recreate_first)
-    with pytest.raises(Exception, match="dropped and created again"):
-        a.sync()
+    assert a.sync(max_delete=1) == {"unkept": 1} and "a rebuild that has lost 8 of 10 rows" in a.notices[0]
     assert a.batches() == batches
 
 

@@ -53,7 +53,7 @@ def test_each_refusal_has_a_remedy_that_works(pair, tmp_path):
         (["CREATE OR REPLACE TABLE $t USING delta AS SELECT 1 AS id, 2 AS v"], "column v has the types INT and STRING"),
     ):
         a.sql(MAPPING, *statements)
-        message = refusal(a, tmp_path)
+        message = refusal(a, tmp_path, delete=False)
         assert cause in message
         a.sql(re.search(r"`(RESTORE .* \d+)`", message)[1])
         assert a.sync() == {"known": 10}

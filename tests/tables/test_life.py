@@ -19,7 +19,6 @@ WORDS = {
     **{f"--{each}": {"command": each} for each in (Command.RESET, Command.RESEED, Command.REFILL)},
     "approved": {"verdict": Command.APPROVE},
     "rejected": {"verdict": Command.REJECT},
-    "sync_table": {"is_from_replicate": False},
     "--no-delete": {"sends": Allowed.ROWS},
     "receive_only": {"sends": Allowed.NOTHING},
     "never_deletes": {"never_deletes": True},
@@ -132,15 +131,6 @@ CASES = """
     recreated --reseed                                         RESEED
     recreated --refill                                         REFILL
     none --reset                                               SYNCHRONIZE
-
-    sync_table overwritten                                     SYNCHRONIZE
-    sync_table rebuilt                                         SYNCHRONIZE
-    sync_table incompatible                                    REFUSE
-    sync_table recreated                                       REFUSE
-    sync_table rewound                                         REFUSE
-    sync_table dropped                                         REFUSE
-    sync_table none folder_reseeded                            REPLACE
-    sync_table recreated folder_dropped                        RETIRE
 """
 ROWS = [line.split() for line in CASES.splitlines() if line.strip()]
 SENDS_A_REBUILD = (Action.RESEED, Action.SEND_DIFFERENCE)
@@ -177,7 +167,7 @@ def test_no_combination_of_facts_discards_rows_unasked():
         if action is Action.REFILL and Command.REFILL is not facts.command and Command.REJECT is not facts.verdict:
             assert facts.change is Change.UNFILLED or (facts.change is Change.TORN and not facts.has_unsent_edits), facts
         assert action is not Action.ANNOUNCE_DROP or facts.verdict is Command.APPROVE, facts
-        if action is Action.SYNCHRONIZE and facts.change is Change.REBUILT and facts.is_from_replicate and facts.command is None:
+        if action is Action.SYNCHRONIZE and facts.change is Change.REBUILT and facts.command is None:
             assert facts.may_replace_copies or (facts.has_key and facts.never_deletes and facts.sends is Allowed.ROWS), facts
         assert action is not Action.ADOPT or facts.equals_replicated, facts
 

@@ -61,10 +61,9 @@ def test_rebuilt_table_with_another_key_keeps_the_layout_of_its_copies(copies):
     for rows, removed in ("(1, 'x', 1.5), (1, 'y', 2.5)", 10), ("(1, 'x', 1.5), (1, 'z', 3.5)", 1):
         shutil.rmtree(a.path)
         a.create(f"VALUES {rows} AS rows(id, code, price)")
-        with pytest.raises(
-            RefusedError, match=r"dropped and created again.*To discard its rows.*--refill.*To keep this table.*--reseed"
-        ):
-            a.sync()
+        remedy = "To keep this table.*--reseed" if removed == 10 else "To send it"  # B has written only the first table
+        with pytest.raises(RefusedError, match=f"dropped and created again.*To discard its rows.*--refill.*{remedy}"):
+            a.sync(delete=False)
         assert a.send(key="code", reseed=True) == {"pulled": 2} and c.sync() == {"pushed": 2, "expunged": removed}
     assert b.sync(delete=False) == {"unkept": 1} and "--direction both --delete --lake" in b.notices[0]
     assert b.send() == {"pushed": 2, "expunged": 10} and a.rows() == b.rows() == c.rows()

@@ -188,7 +188,7 @@ def test_column_that_was_renamed_and_added_again_is_refused(pair):
         "ALTER TABLE $t ADD COLUMN v STRING",
     )  # fmt: skip
     with pytest.raises(RefusedError, match="column v was dropped or renamed"):
-        a.sync()
+        a.sync(delete=False)
 
 
 @pytest.mark.exhaustive

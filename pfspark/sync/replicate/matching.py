@@ -205,6 +205,6 @@ def _members(
         of_table = Request(
             each.store, request.schema.table(local.get(name, name)), permission.key, permission.options,
             request.commands_for(name), is_full=request.options.verify, is_policy_exempt=request.is_policy_exempt,
-            is_keyless=permission.is_keyless, is_from_replicate=True,
+            is_keyless=permission.is_keyless, inherits_access=True,
         )  # fmt: skip
         yield Member(name, of_table, each.folder, each.creator, each.superseded_of(request.site.name))

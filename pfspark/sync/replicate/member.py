@@ -40,7 +40,7 @@ from pfspark.sync.table.delta.view import TableView
 from pfspark.sync.table.life import Action
 from pfspark.sync.table.life.observation import Observation, Progress, is_behind, observe, observe_table, position_of
 from pfspark.sync.table.life.ruling import rule_on_table
-from pfspark.sync.table.notices import Notice, PassLog
+from pfspark.sync.table.notices import Kind, Notice, PassLog
 from pfspark.sync.table.remedies import as_problem
 from pfspark.sync.table.request import Request, UneditedCopy
 from pfspark.sync.table.state import moves
@@ -227,7 +227,7 @@ def make_pass(member: Member, shared: Shared) -> Outcome:
     def run(options: Options, reports: Reports, renew: Renew, holds: Holds, _deferred: Deferred) -> PassLog:
         """Make one pass and return its log. Only a first pass with the call's own options reuses `member.observed`."""
         is_first = not logs and options == request.options
-        logs.append(log := PassLog(request.store.root_path, reports, recorder.health.table))
+        logs.append(log := PassLog(request.store.root_path, reports, recorder.health.table, ignored=Kind.RETIREMENT))
         with explaining_failures(request, "replicated"), request.store.new_pass(), logging_progress(f"replicating {shown}"):
             of_pass = replace(request, options=options, unedited_copy=_unedited_copy(request, former))
             observed = (
@@ -261,6 +261,8 @@ def make_pass(member: Member, shared: Shared) -> Outcome:
         if logs and logs[-1].facts and isinstance(error, RefusedError):
             recorder.update(table=logs[-1].facts)
     counts, has_edits = sum((each.counts for each in logs), Counter[str]()), any(each.has_edits for each in logs)
+    for advice in (advice for each in logs for advice in each.undo_advice):
+        logger.info("%s", advice)
     if not request.options.dry_run:
         Activity().log({request.store.root_path: counts}, "row")
     # The table is no longer replicated, so it keeps no health and has no result.

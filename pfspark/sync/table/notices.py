@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
+from enum import StrEnum, auto
 from typing import NamedTuple
 
 from pfspark.query.syncs.sweeps import Sweeps
@@ -12,6 +13,21 @@ from pfspark.sync.tree.sync_pass import COUNTS
 
 StoredNotice = tuple[str, int]
 """The text of a notice, and its number of rows."""
+
+
+class Kind(StrEnum):
+    """What a notice is about. A state stores these values."""
+
+    ROWS = auto()
+    """Rows that are left out, or a pass that must wait."""
+    HOLD = auto()
+    """Changes that wait for a verdict. The list of held changes shows them, so they are not recorded as left out."""
+    LAYOUT = auto()
+    """A change of the source's layout that the table has refused."""
+    EDITED_COPY = auto()
+    """Unsent edits at a site that has only ever received the table."""
+    RETIREMENT = auto()
+    """A table that is no longer replicated, because some site has dropped it."""
 
 
 class Notice(NamedTuple):
@@ -24,6 +40,7 @@ class Notice(NamedTuple):
     cause: str
     remedy: str = ""
     rows: int = 1
+    kind: Kind = Kind.ROWS
 
     @property
     def text(self) -> str:
@@ -48,18 +65,21 @@ class PassLog:
         is_gone: Whether the table's replication has ended, and no table is left here.
         is_declined: Whether an administrator has rejected its first pass.
         previous_version: The version of the table that still has the rows which a refill has discarded.
+        undo_advice: How to bring back the rows whose deletion the pass has sent.
     """
 
-    def __init__(self, path: str, reports: Reports, facts: TableFacts | None) -> None:
-        self._path, self.reports = path, reports
+    def __init__(self, path: str, reports: Reports, facts: TableFacts | None, *, ignored: Kind | None = None) -> None:
+        """The `ignored` kind of notices is no problem for the caller, and is neither reported nor counted."""
+        self._path, self.reports, self._ignored = path, reports, ignored
         self.counts, self.has_edits = Counter[str](), False
         self.facts, self.is_gone, self.is_declined = facts, False, False
         self.sweeps: Sweeps | None = None
         self.previous_version: int | None = None
+        self.undo_advice: list[str] = []
 
     def report(self, *notices: Notice) -> None:
         """Report each notice to the caller, and add its rows to those that were left out (`unkept`)."""
-        for each in notices:
+        for each in (each for each in notices if each.kind is not self._ignored):
             self.counts["unkept"] += each.rows
             self.reports.left_out(self._path, each.text)
 

@@ -43,7 +43,8 @@ class Commands:
         table: The name of one table within the schema of `replicate`, or None for the whole schema or for `sync`.
         key: The key columns that the user has passed for the table. They are empty for a table without a key.
         of_schema: The options with which the user has selected tables of the schema, and has given them keys.
-        usual: What the command does with the table if it has no options.
+        usual: What the command does with the table if it has no options, and `default` what it does without earlier calls.
+        runs_rounds: Whether the command exchanges changes with the other sites by itself.
         is_changed: Whether the key or the options differ from the user's, so that a running watch cannot do the same.
     """
 
@@ -54,6 +55,8 @@ class Commands:
     key: tuple[str, ...] | None = None
     of_schema: tuple[str, ...] = ()
     usual: Grant = Grant()
+    default: Grant = Grant()
+    runs_rounds: bool = True
     is_changed: bool = False
 
     def repeat(self, *flags: str) -> str:
@@ -132,8 +135,7 @@ class Commands:
 
         A limit that earlier calls have left is repeated, because it may have ended when the command is run.
         """
-        options, usual = self.options, self.usual
-        default = Grant() if self.call[0] == "replicate" else usual
+        options, usual, default = self.options, self.usual, self.default
         # Translate the internal name of the direction, such as "pull", to that of the command line, such as "send".
         direction = {stored: name for name, stored in DIRECTIONS.items()}.get(options.direction, options.direction)
         words = [] if options.direction == usual.direction == default.direction else ["--direction", direction]
@@ -148,11 +150,8 @@ def key_options(keys: Mapping[str, tuple[str, ...] | None]) -> list[str]:
 
 
 def keep_replicating(commands: Commands) -> str:
-    """Return the remedy for a table that waits for other sites, without its period.
-
-    `replicate` exchanges changes between sites by itself. With `sync`, that is done by the rounds of `pfspark run`.
-    """
-    exchange = "replicating" if commands.call[0] == "replicate" else "the rounds running"
+    """Return the remedy for a table that waits for other sites, without its period."""
+    exchange = "replicating" if commands.runs_rounds else "the rounds running"
     return f"Keep {exchange} at all sites, and then {commands.retry()}"
 
 

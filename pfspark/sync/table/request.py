@@ -25,10 +25,11 @@ class UneditedCopy(NamedTuple):
 
 @dataclass(frozen=True)
 class Request:
-    """The arguments of `Lake.sync_table`.
+    """What a call may do with one table, as resolved from its options and the limits of earlier calls.
 
     Attributes:
-        key: The key columns in lower case and sorted, none for a table without a key, or None if the user has omitted them.
+        key: The key columns for a table that is new to its folder or rebuilt, in lower case and sorted. They are empty for a
+            table without a key, and None if the user has omitted them.
         commands: The user's call as a command line, for the remedies in messages.
         is_full: Whether all rows are compared.
         is_policy_exempt: Whether the user has declared that no row filter or column mask applies to this session.
@@ -36,8 +37,9 @@ class Request:
         only_appends: Whether an earlier attempt of the pass has found that Delta aborts every MERGE.
         measures_rows: Whether an earlier attempt has found a row that is too large to be sent.
         unedited_copy: Set if the table is only a copy from a folder that this one has superseded.
-        is_from_replicate: Whether the pass is part of `replicate`, which sends rebuilds and drops by itself. `key` then only
-            applies to a table that is new to its folder, or rebuilt.
+        insists_on_key: Whether the call is refused if it names another key than the replicated one, or if no key is known.
+            Otherwise the replicated key holds, and a table that declares none has none.
+        inherits_access: Whether the directory of a new copy gets the access of its parent, instead of being private.
     """
 
     store: Store
@@ -51,7 +53,8 @@ class Request:
     only_appends: bool = False
     measures_rows: bool = False
     unedited_copy: UneditedCopy | None = None
-    is_from_replicate: bool = False
+    insists_on_key: bool = False
+    inherits_access: bool = False
 
     @property
     def pair(self) -> str:

@@ -91,7 +91,6 @@ from pfspark.sync.table.planning.situation import classify
 from pfspark.sync.table.remedies import describe_table
 from pfspark.sync.table.request import Request
 from pfspark.sync.table.rows.packed_rows import PackedRows
-from pfspark.sync.table.state import moves
 from pfspark.sync.table.state.pass_state import State
 from pfspark.sync.table.supervisor import Supervisor
 
@@ -196,8 +195,6 @@ def _attempt(observed: Observation, supervisor: Supervisor) -> Next:
         supervisor.renew()
         confirm_interrupted_write(observed)
         return Next.ANOTHER_ATTEMPT
-    if _may_have_moved(observed) and moves.follow_move(request, observed.table, supervisor.renew):
-        return Next.ANOTHER_ATTEMPT
     log.facts = log.facts or request.first_facts(observed.listing.folder)
     # `unequal_basis` identifies the data that an earlier pass has found to differ, which saves comparing it again.
     ruling = rule_on_table(observed, equals_replicated, supervisor.holds, log.facts.unequal_basis)
@@ -210,7 +207,9 @@ def _attempt(observed: Observation, supervisor: Supervisor) -> Next:
         else:
             removed_edits.repeat(observed, state)
         return Next.ANOTHER_ATTEMPT
-    observed = enter_generation(ruling.observed, ruling.action, _key_for(ruling))
+    observed = enter_generation(ruling.observed, ruling.action)
+    if observed.action is Action.SYNCHRONIZE:
+        key_choice.warn_about_other_key(observed)
     if observed.action is Action.SYNCHRONIZE and (fork := withdrawal.own_fork(observed)):
         if _withdraw(observed, fork, supervisor):
             return Next.ANOTHER_ATTEMPT
@@ -238,18 +237,6 @@ def _withdraw(observed: Observation, fork: Fork, supervisor: Supervisor) -> bool
     return is_withdrawn
 
 
-def _may_have_moved(observed: Observation) -> bool:
-    """Return whether the table may have been renamed or moved, so that its records are stored under its former name.
-
-    The sign is that the folder has replicated changes, but this name has no records. A dry run does not look for them, and
-    neither does a pass of `replicate`, which finds moved tables for the whole schema.
-    """
-    request = observed.request
-    return bool(observed.listing.all_sets) and not (
-        observed.records.states or request.is_from_replicate or request.options.dry_run
-    )
-
-
 def _state_to_complete(ruling: Ruling) -> State | None:
     """Return the last state if statements must still follow its write: ALTER after a replacement, or edits after a rejection.
 
@@ -258,20 +245,6 @@ def _state_to_complete(ruling: Ruling) -> State | None:
     state, is_unchanged = ruling.observed.state, ruling.action is Action.SYNCHRONIZE and ruling.facts.change is Change.NONE
     is_incomplete = state and (state.pending_layout or state.removed_edits)
     return state if is_unchanged and is_incomplete and not ruling.observed.request.options.dry_run else None
-
-
-def _key_for(ruling: Ruling) -> tuple[str, ...] | None:
-    """Return the key columns that the pass asks for: () for no key, or None to keep the key that is replicated already.
-
-    A pass that replaces the other sites' tables can change the key, and warns if that leaves the table without one.
-    """
-    observed = ruling.observed
-    if ruling.action in (Action.RESEED, Action.SEND_DIFFERENCE):
-        key_choice.warn_if_key_is_lost(observed, key := key_choice.key_for_reseed(observed))
-        return key
-    if ruling.action is Action.SYNCHRONIZE:
-        return key_choice.key_for_edits(observed)
-    return None if observed.request.is_from_replicate else observed.request.key
 
 
 def _follow(plan: Plan, supervisor: Supervisor) -> Next:
@@ -323,7 +296,7 @@ def _create_with_layout(plan: Plan, log: PassLog) -> bool:
     """
     observed, schema = plan.observed, plan.columns.schema
     request, layout = observed.request, observed.listing.layout or Layout()
-    if request.name.path and not request.is_from_replicate:  # a table of a schema has the access of the schema's directory
+    if request.name.path and not request.inherits_access:
         new_locations.create_directory(request.store.tables.spark, request.name.path)
     if schema_changes.needs_column_mapping(schema):
         advise_column_mapping(request.name, layout)
@@ -435,7 +408,7 @@ def _carry_out(
     supervisor.renew()
     require_current(observed, has_read_rows=not decisions.inputs.rows.is_empty or totals.sent > 0 or replacement is not None)
     discard_abandoned_write(plan)
-    if send(plan, decisions, held, state, log.reports):
+    if send(plan, decisions, held, state, log):
         log.has_edits = True
         log.counts.update(pulled=totals.sent_rows, deleted=totals.sent_deletions)
     advise_feed(plan)

@@ -31,11 +31,12 @@ from pfspark.sync.table.checks.verification_log import record_verifications
 from pfspark.sync.table.delta import policies
 from pfspark.sync.table.delta.history import Commit, read_history
 from pfspark.sync.table.delta.write_errors import storable_cause
-from pfspark.sync.table.life.observation import observe
-from pfspark.sync.table.notices import Notice, PassLog
+from pfspark.sync.table.life.observation import Observation, observe
+from pfspark.sync.table.notices import Kind, Notice, PassLog
 from pfspark.sync.table.remedies import AUDIT, TRY_AGAIN, completing_errors
 from pfspark.sync.table.request import Request
 from pfspark.sync.table.rows import encoding
+from pfspark.sync.table.state import moves
 from pfspark.sync.table.supervisor import Supervisor
 from pfspark.sync.table.table_pass import run_pass
 from pfspark.sync.tree.summaries import Deferred
@@ -57,11 +58,13 @@ def synchronize(request: Request, reports: Reports, sweep: Sweep) -> Counts:
 
     def make_pass(options: Options, reports: Reports, renew: Renew, holds: Holds, _deferred: Deferred) -> PassLog:
         """Make one pass and return its results. Unless it is a dry run, its counts are logged even if it fails."""
-        log = PassLog(store.root_path, reports, holds.health.table)
+        log = PassLog(store.root_path, reports, holds.health.table, ignored=Kind.EDITED_COPY)  # its next call may send
         try:
             with explaining_failures(request, "synchronized"):
                 with_options = replace(request, options=options)
                 observed = observe(with_options, unused_lookups.pop() if unused_lookups else store.current())
+                if _may_have_moved(observed) and moves.follow_move(request, observed.table, renew):
+                    observed = observe(with_options, store.current())
                 run_pass(with_options, Supervisor(log, renew, holds, clock_warnings), observed)
                 cross_check = CrossCheck(store, is_watching=options.watch)
                 log.facts = log.facts and cross_check.check(holds.health, log.facts, observed.listing.folder, request.commands)
@@ -71,11 +74,18 @@ def synchronize(request: Request, reports: Reports, sweep: Sweep) -> Counts:
                     log.sweeps, has_swept = sweep(with_options, log.sweeps, renew)
                     log.has_edits |= has_swept
         finally:
+            for each in log.undo_advice:
+                logger.warning("%s", each)
             if not options.dry_run:
                 Activity().log({store.root_path: log.counts}, "row")
         return log
 
     return supervise(store, name.sql, _WatchedTable(request), make_pass, request.options, reports, defers_lease=True)
+
+
+def _may_have_moved(observed: Observation) -> bool:
+    """Return whether the table's records may be stored under a former name, because only its folder has seen a pass."""
+    return bool(observed.listing.all_sets) and not (observed.records.states or observed.request.options.dry_run)
 
 
 def verify_table(request: Request, reports: Reports) -> Counts:

@@ -26,7 +26,7 @@ from pfspark.sync.table.delta.details import APPEND_ONLY
 from pfspark.sync.table.delta.view import TableView
 from pfspark.sync.table.life import Action
 from pfspark.sync.table.life.observation import Observation
-from pfspark.sync.table.notices import Notice, PassLog
+from pfspark.sync.table.notices import Kind, Notice, PassLog
 from pfspark.sync.table.planning.plan import Plan
 from pfspark.sync.table.remedies import as_problem, keep_replicating
 from pfspark.sync.table.request import Request
@@ -74,10 +74,10 @@ def _edits_of_receiver(observed: Observation, state: State) -> Iterator[Notice]:
     request, edits = observed.request, state.tally.waiting.get(Wait.SEND)
     writers = (*state.cursors, *(state.generation.seen if state.generation else ()))
     has_sent = request.store.name in map(generations.store_of, writers)
-    if edits and request.is_from_replicate and not (request.options.sends or has_sent):
+    if edits and not (request.options.sends or has_sent):
         cause = f"users have changed {counted(edits, 'row')} here, but this site has only ever received it"
         refill, send = request.commands.repeat("--refill"), request.commands.sending_all().repeat()
-        yield Notice(cause, f"To discard their changes, {refill}. To send them, {send}", edits)
+        yield Notice(cause, f"To discard their changes, {refill}. To send them, {send}", edits, Kind.EDITED_COPY)
 
 
 def _missing_successors(plan: Plan, state: State) -> Iterator[Notice]:
@@ -163,6 +163,7 @@ def row_notices(decisions: Decisions, held: Held, request: Request) -> Iterator[
             f"{counted(rows, 'deletion')} held{others}, because {cause}",
             f"{DELETION_EFFECTS[direction]}. {commands.decide()}",
             rows,
+            Kind.HOLD,
         )
     if held.withholds_rows and Wait.SEND not in held.by_direction and (rows := totals.wait_to_send):
         cause = "not sent, because the table was overwritten, and that is sent only together with its deletions"

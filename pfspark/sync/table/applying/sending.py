@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-import logging
 import uuid
+from collections.abc import Iterator
 
 from pfspark.model.units import counted
 from pfspark.rules.row_decisions import Wait
 from pfspark.spark.execution.evaluator import FEW_ROWS
-from pfspark.sync.control.options import Reports
 from pfspark.sync.table.change_sets import batches
 from pfspark.sync.table.change_sets.manifests import HeldDeletions, Manifest, Overwrite, format_for
 from pfspark.sync.table.comparing.decisions import Decisions
@@ -18,11 +17,10 @@ from pfspark.sync.table.comparing.oversized_rows import checking_sizes
 from pfspark.sync.table.comparing.values import outgoing_versions
 from pfspark.sync.table.delta.undo import restore_statements
 from pfspark.sync.table.life.observation import Observation
+from pfspark.sync.table.notices import PassLog
 from pfspark.sync.table.planning.plan import Plan
 from pfspark.sync.table.rows.sizing import is_bulk
 from pfspark.sync.table.state.pass_state import State
-
-logger = logging.getLogger(__name__)
 
 
 def has_change_set(plan: Plan, decisions: Decisions, held: Held) -> bool:
@@ -37,10 +35,10 @@ def has_change_set(plan: Plan, decisions: Decisions, held: Held) -> bool:
     return plan.observed.table is not None and bool(has_news or plan.new_layout)
 
 
-def send(plan: Plan, decisions: Decisions, held: Held, state: State, reports: Reports) -> bool:
+def send(plan: Plan, decisions: Decisions, held: Held, state: State, log: PassLog) -> bool:
     """Submit the table's changed rows and their manifest to the folder, from which they replicate to the other sites.
 
-    Return False if there is nothing to send. `state` is the one that the pass is going to store. After deletions, this also logs
+    Return False if there is nothing to send. `state` is the one that the pass is going to store. After deletions, this also notes
     how to undo them. Raise OversizedRowError if a row is too large.
     """
     if not has_change_set(plan, decisions, held):
@@ -82,12 +80,12 @@ def send(plan: Plan, decisions: Decisions, held: Held, state: State, reports: Re
     )
     # A hint for the submission: few versions are sent, and their rows are either already read or come from a small table.
     is_few = manifest.versions <= FEW_ROWS and (decisions.inputs.packed is not None or not is_bulk(table.estimated_rows))
-    reports.progress(0, manifest.versions)
+    log.reports.progress(0, manifest.versions)
     with checking_sizes(batches.posts(outgoing_versions(decisions), manifest, has_bounds=has_bounds)) as posts:
         observed.request.store.submit_rows(posts, expect_few=is_few)
-    reports.progress(manifest.versions, manifest.versions)
+    log.reports.progress(manifest.versions, manifest.versions)
     if not (observed.rebuild and decisions.implied_rows):  # a rebuild that leaves rows is routine
-        _explain_undo(observed, decisions.totals.sent_deletions)
+        log.undo_advice += _undo_advice(observed, decisions.totals.sent_deletions)
     return True
 
 
@@ -120,16 +118,15 @@ def _held_deletions(observed: Observation, held: Held) -> HeldDeletions | None:
     return HeldDeletions(sync=observed.announcer, sequence=last.sequence + 1 if last else 1, count=count)
 
 
-def _explain_undo(observed: Observation, deletions: int) -> None:
-    """Log the statement that brings back the rows which a user has deleted since the last pass.
+def _undo_advice(observed: Observation, deletions: int) -> Iterator[str]:
+    """Yield the statement that brings back the rows which a user has deleted since the last pass.
 
-    `deletions` is the number that this pass has sent. Nothing is logged if the last pass held outgoing deletions, because its
+    `deletions` is the number that this pass has sent. There is none if the last pass held outgoing deletions, because its
     version of the table already lacks the held rows.
     """
     state, table = observed.state, observed.table
     if deletions and table and state and state.commit and Wait.SEND not in state.held and observed.user_commits:
-        logger.log(
-            logging.INFO if observed.request.is_from_replicate else logging.WARNING,  # its deletions are routine
-            "Deleted %s. To undo all changes since the last pass, including those that arrive from other sites, run `%s`.",
-            counted(deletions, "row"), restore_statements(table, state.commit),
-        )  # fmt: skip
+        yield (
+            f"Deleted {counted(deletions, 'row')}. To undo all changes since the last pass, including those that arrive from "
+            f"other sites, run `{restore_statements(table, state.commit)}`."
+        )

@@ -52,9 +52,8 @@ def next_pass(observed: Observation) -> Plan:
     if listing.forks or not (listing.has_all_versions(successors) or listing.stores_with_lost_changes()):
         raise _not_verifiable(request, "some of the replicated rows are still on their way")
     options = replace(request.options, direction="receive", delete=True)  # a pass that sends would first repeat any lost versions
-    key = None if request.is_from_replicate else request.key
     receiving = with_state(
-        replace(observed, request=replace(request, options=options, key=key, is_full=False)),
+        replace(observed, request=replace(request, options=options, is_full=False)),
         state.revisiting_waiting_keys(),
     )
     if (classified := classify(receiving)).situation is not Situation.ROUTINE:

@@ -54,7 +54,7 @@ def equals_replicated(observed: Observation) -> bool:
     if not columns.are_equivalent(table.schema, listing.schema(listing.complete)):
         return False
     # This makes the plan treat the table as missing, so that it decides to write every replicated row.
-    adopting = enter_generation(observed, Action.ADOPT, None)
+    adopting = enter_generation(observed, Action.ADOPT)
     plan = make_plan(adopting, classify(adopting))
     decisions, _ = compose_rows(compare_rows(plan))
     return table.count_rows() == decisions.totals.written and compare(table, decisions, by_key=False).is_equal

@@ -12,7 +12,7 @@ from pfspark.sync.control.requests import Command
 from pfspark.sync.records import digest
 from pfspark.sync.table.life import Action, key_choice, verdicts
 from pfspark.sync.table.life.observation import Observation
-from pfspark.sync.table.notices import Notice
+from pfspark.sync.table.notices import Kind, Notice
 from pfspark.sync.table.planning.plan import Plan
 
 
@@ -103,7 +103,7 @@ def _notice(observed: Observation, write: Write, subject: str, entries: int) -> 
         repairs.append(f"If its rows may repeat, {commands.with_key(()).repeat()}")
         repairs.append(f"Otherwise give it a key. {key_choice.how_to_add_key(observed)}")
     cause = f"it is unchanged, and waits for a decision about {subject or 'its replacement'}"
-    return Notice(cause, ". ".join([write.value, *repairs, commands.decide()]), entries)
+    return Notice(cause, ". ".join([write.value, *repairs, commands.decide()]), entries, Kind.HOLD)
 
 
 def _basis(observed: Observation) -> str:

@@ -109,7 +109,6 @@ class Facts:
     Attributes:
         command: The reset, reseed or refill that the user has asked for.
         verdict: An administrator's approval or rejection of this very drop or rebuild.
-        is_from_replicate: Whether the caller is `replicate`. The sync of a single table leaves such decisions to its user.
         sends: What the options allow the pass to send.
         never_deletes: Whether no pass of this site has been allowed to send deletions, so that none is expected to follow.
         has_key: Whether the replicated table has a key.
@@ -131,7 +130,6 @@ class Facts:
     rivalry: Rivalry = Rivalry.NONE
     command: Command | None = None
     verdict: Command | None = None
-    is_from_replicate: bool = True
     sends: Allowed = Allowed.ROWS_AND_DELETIONS
     never_deletes: bool = False
     has_key: bool = False
@@ -150,7 +148,7 @@ class Facts:
     @property
     def may_replace_copies(self) -> bool:
         """Whether the pass may send a rebuild or a drop without being asked."""
-        return self.is_from_replicate and self.sends is Allowed.ROWS_AND_DELETIONS
+        return self.sends is Allowed.ROWS_AND_DELETIONS
 
     @property
     def may_send_new_rows(self) -> bool:
@@ -189,7 +187,7 @@ def next_action(facts: Facts) -> Action:
     if facts.command is Command.RESEED:
         return Action.RESEED
     if facts.folder is FolderChange.DROPPED:
-        may_start = facts.is_from_replicate and facts.sends is not Allowed.NOTHING and facts.command is None
+        may_start = facts.sends is not Allowed.NOTHING and facts.command is None
         return Action.RESEED if facts.is_successor and may_start else Action.RETIRE
     if facts.change is Change.DROPPED and facts.command is None:
         return _after_drop(facts)
@@ -208,8 +206,6 @@ def next_action(facts: Facts) -> Action:
         return Action.REPLACE
     if facts.change is Change.TORN:
         return Action.REFUSE if facts.has_unsent_edits else Action.REFILL
-    if not facts.is_from_replicate:
-        return Action.SYNCHRONIZE if facts.change in (Change.NONE, Change.OVERWRITTEN, Change.REBUILT) else Action.REFUSE
     if facts.change is not Change.NONE:
         return _after_rebuild(facts)
     return (

@@ -14,7 +14,7 @@ from pfspark.sync.control.requests import Command
 from pfspark.sync.table.change_sets import generations
 from pfspark.sync.table.life import Action, Change, drops, refusals, rivals, verdicts
 from pfspark.sync.table.life.ruling import Ruling
-from pfspark.sync.table.notices import Notice
+from pfspark.sync.table.notices import Kind, Notice
 from pfspark.sync.table.remedies import as_problem
 from pfspark.sync.table.supervisor import Supervisor
 
@@ -26,14 +26,16 @@ def _hold_drop(ruling: Ruling, supervisor: Supervisor) -> None:
     effects = "Approving ends its replication at all sites, and rejecting fills it again"
     _hold(ruling, supervisor, "the drop of the table", effects)
     decide = ruling.observed.request.commands.decide()
-    supervisor.log.report(Notice("it was dropped. That is held, so the other sites keep their copies", f"{effects}. {decide}"))
+    cause = "it was dropped. That is held, so the other sites keep their copies"
+    supervisor.log.report(Notice(cause, f"{effects}. {decide}", kind=Kind.HOLD))
 
 
 def _hold_rebuild(ruling: Ruling, supervisor: Supervisor) -> None:
     """Keep a rebuild that has lost too many rows from the other sites until an administrator decides, and tell the user so."""
     _hold(ruling, supervisor, ruling.loss, REBUILD_EFFECTS)
     decide = ruling.observed.request.commands.decide()
-    supervisor.log.report(Notice(f"nothing was sent of {ruling.loss}. That is held", f"{REBUILD_EFFECTS}. {decide}"))
+    cause = f"nothing was sent of {ruling.loss}. That is held"
+    supervisor.log.report(Notice(cause, f"{REBUILD_EFFECTS}. {decide}", kind=Kind.HOLD))
 
 
 def _hold(ruling: Ruling, supervisor: Supervisor, subject: str, effects: str) -> None:
@@ -63,13 +65,13 @@ def _announce_drop(ruling: Ruling, supervisor: Supervisor) -> None:
 def _retire(ruling: Ruling, supervisor: Supervisor) -> None:
     """Stop replicating a table whose drop was approved at some site, and leave any local copy as it is.
 
-    The sync of a single table, and any call that asks for a repair, reports that each time. `replicate` warns once and lists the
-    table as dropped, or notes that it is gone if there is no local copy.
+    A repair cannot be carried out, and reports that. Any other pass warns once and lists the table as dropped, or notes that it
+    is gone if there is no local copy.
     """
     observed, log = ruling.observed, supervisor.log
     request, state, drop = observed.request, observed.state, observed.listing.generation
     assert drop is not None
-    if ruling.facts.is_successor and request.is_from_replicate and not request.options.is_repair:
+    if ruling.facts.is_successor and not request.options.is_repair:
         return  # a call that sends will start its replication
     if state and not (state.is_retired or ruling.facts.is_successor or request.options.dry_run):
         supervisor.renew()
@@ -77,11 +79,12 @@ def _retire(ruling: Ruling, supervisor: Supervisor) -> None:
     notice = Notice(
         f"site {generations.store_of(drop.founder)} has dropped the table, so it is no longer replicated",
         f"It is unchanged, and can be dropped here. To replicate it again, {request.commands.reseed()}",
+        kind=Kind.ROWS if request.options.is_repair else Kind.RETIREMENT,
     )
-    # A repair is --reset, --reseed or --refill.
-    if not request.is_from_replicate or request.options.is_repair:
-        log.report(notice)
-    elif observed.table is None:
+    log.report(notice)
+    if request.options.is_repair:
+        return
+    if observed.table is None:
         log.is_gone = True
     else:
         if not (log.facts and log.facts.is_dropped):
@@ -134,7 +137,7 @@ def _refuse(ruling: Ruling, supervisor: Supervisor) -> None:
         supervisor.renew()
         supervisor.holds.replace()
     is_sent_by_usual_call = change is Change.REBUILT or (change is Change.RECREATED and not ruling.facts.has_other_writers)
-    if is_sent_by_usual_call and observed.request.is_from_replicate:
+    if is_sent_by_usual_call:
         raise refusals.refuse_unsent_rebuild(observed.request, cause)
     raise refusals.refuse_table(observed.request, change, cause, table=observed.table, state=observed.state)
 
@@ -143,7 +146,7 @@ def _remember_rebuild(ruling: Ruling, supervisor: Supervisor) -> None:
     """Store a rebuild that the pass leaves unsent, because the table's log may lose its commit before another pass sends it."""
     observed, rebuild = ruling.observed, ruling.finding.rebuild
     state, request = observed.state, observed.request
-    if not (state and rebuild and request.is_from_replicate) or state.is_retired or request.options.dry_run:
+    if not (state and rebuild) or state.is_retired or request.options.dry_run:
         return
     # Only a stored state may be stored again. The ruling can have derived another.
     if state in observed.records.states and (state.unsent_rebuild is None or state.unsent_rebuild.version != rebuild.version):

@@ -1,74 +1,103 @@
-"""Choose the key with which a table is replicated: when it is new to its folder, and when it is reseeded.
+"""Choose the key with which a table is replicated: a tuple of column names, which is empty for `NO_KEY`.
 
-A key is a tuple of column names. The empty tuple means that the table is replicated without a key, and None that no key is
-specified.
+A table gets its key when it is new to its folder, and when it is reseeded. In between, the replicated key holds.
 """
 
 from __future__ import annotations
 
 import logging
 
+from pfspark.errors import RefusedError, UsageError
 from pfspark.model.command_lines import run
 from pfspark.sync.table.change_sets.manifests import describe_key
 from pfspark.sync.table.delta import keys
 from pfspark.sync.table.life.observation import Observation
+from pfspark.sync.table.request import Request
 from pfspark.sync.table.rows.row_identity import is_usable_key
 
 logger = logging.getLogger(__name__)
 
+NO_KEY: tuple[str, ...] = ()
+_NAME_A_KEY = "Name the key columns with --key, or declare with --no-key that it has none."
 
-def key_for_reseed(observed: Observation) -> tuple[str, ...] | None:
-    """Return the key that the user has declared for the table, or else the one with which it has been replicated.
 
-    The sync of a single table considers only the user's key argument. `replicate` also asks the table, and falls back to no key
-    if the former key columns are no longer usable.
+def key_of_pass(observed: Observation) -> tuple[str, ...]:
+    """Return the key with which a pass compares rows.
+
+    Raises:
+        UsageError: If the call insists on a key, and none is known.
+        RefusedError: If it insists on another key than the replicated one.
     """
-    request, table, recorded = observed.request, observed.table, _recorded_key(observed)
-    if not (table and request.is_from_replicate):
-        return recorded if request.key is None else request.key
-    if (declared := keys.declared_key(table, request.key)) is not None:
+    request, table = observed.request, observed.table
+    if observed.new_key is not None:
+        return observed.new_key
+    if (replicated := _replicated_key(observed)) is not None:
+        _require_same_key(request, replicated)
+        return replicated
+    if table and (declared := keys.declared_key(table, request.key)) is not None:
         return declared
-    return recorded if recorded and is_usable_key(table.schema, recorded) else ()
+    if request.insists_on_key:
+        raise UsageError(
+            f"No rows of table {request.name.shown} have arrived from another site, so its key is unknown. Nothing was changed. "
+            f"{_NAME_A_KEY} To fetch the rows of other sites first, {request.commands.of_lake('run', '--flush')}."
+        )
+    _warn_about_missing_key(observed)
+    return NO_KEY
 
 
-def key_for_edits(observed: Observation) -> tuple[str, ...] | None:
-    """Return the key for a pass that exchanges ordinary edits, or None to use the key with which the table is replicated.
+def key_for_reseed(observed: Observation) -> tuple[str, ...]:
+    """Return the key that the user has declared for the table, or else its former key if it still has those columns."""
+    table, former = observed.table, _former_key(observed)
+    if table and (declared := keys.declared_key(table, observed.request.key)) is not None:
+        return declared
+    return former if table and former and is_usable_key(table.schema, former) else NO_KEY
 
-    The sync of a single table uses the user's argument. `replicate` chooses a key only for a table that no site has replicated
-    yet, and warns if there is none. Later it only warns if the user names another key, because changing it takes a reseed.
-    """
-    request, table, state = observed.request, observed.table, observed.state
-    if not request.is_from_replicate:
-        return request.key
-    if table is None:
-        return None
-    if observed.listing.key is None and state is None:
-        if (declared := keys.declared_key(table, request.key)) is None:
-            _warn_about_missing_key(observed)
-        return declared or ()
-    recorded = state.key if state and observed.listing.key is None else observed.listing.key
-    if (named := keys.named_key(table, request.key)) not in (None, recorded) and (state is None or observed.new_commits):
+
+def check_new_key(observed: Observation, key: tuple[str, ...]) -> None:
+    """Warn if a reseed leaves the table without a key unasked, or raise UsageError if the call insists on one."""
+    request = observed.request
+    if key or NO_KEY in (request.key, _former_key(observed)):
+        return
+    if request.insists_on_key:
+        raise UsageError(f"The key of table {request.name.shown} is unknown. Nothing was changed. {_NAME_A_KEY}")
+    _warn_about_missing_key(observed)
+
+
+def warn_about_other_key(observed: Observation) -> None:
+    """Warn if the user names another key for a table that has changed, because only a reseed can give it that."""
+    request, table, replicated = observed.request, observed.table, _replicated_key(observed)
+    is_unchanged = observed.state and not observed.new_commits
+    if table is None or replicated is None or is_unchanged or request.insists_on_key:
+        return
+    if (named := keys.named_key(table, request.key)) is not None and named != replicated:
         logger.warning(
             "Table %s is replicated with %s, as at the other sites. To give it %s, and replace their tables with this one, %s.",
-            table.name.shown, describe_key(recorded or ()), describe_key(named or ()), request.commands.reseed(),
+            table.name.shown, describe_key(replicated), describe_key(named), request.commands.reseed(),
         )  # fmt: skip
-    return None
 
 
-def warn_if_key_is_lost(observed: Observation, key: tuple[str, ...] | None) -> None:
-    """Warn if a reseed gives the table no key, unless the user has asked for that or it was already replicated without one."""
-    if key == () and observed.request.key is None and _recorded_key(observed) != ():
-        _warn_about_missing_key(observed)
+def _require_same_key(request: Request, replicated: tuple[str, ...]) -> None:
+    if request.insists_on_key and request.key is not None and request.key != replicated:
+        wanted = f"({', '.join(request.key)})" if request.key else "none"
+        raise RefusedError(
+            f"Table {request.name.shown} is replicated with {describe_key(replicated)}, not {wanted}. Nothing was changed. To "
+            f"change the key, and replace the tables of the other sites with this one, {request.commands.reseed()}. To keep it, "
+            f"{request.commands.with_key(None).repeat()}."
+        )
 
 
-def _recorded_key(observed: Observation) -> tuple[str, ...] | None:
-    """Return the key with which the table has been replicated, according to the last pass or else to the folder.
+def _replicated_key(observed: Observation) -> tuple[str, ...] | None:
+    """Return the key of the folder's rows, or else that of the last pass. Return None if the table is new to both."""
+    return observed.state.key if observed.state and observed.listing.key is None else observed.listing.key
 
-    Return None if there is none yet. For `replicate`, that includes a new table that takes the name of a dropped one.
-    """
-    if observed.listing.generation and observed.listing.generation.is_dropped and observed.request.is_from_replicate:
+
+def _former_key(observed: Observation) -> tuple[str, ...] | None:
+    """Return the key that the table had before a reseed, or None if it is new, or only has the name of a dropped one."""
+    table, state, listing = observed.table, observed.state, observed.listing
+    is_revived = table and state and table.detail.id == state.table_id and observed.request.options.reseed
+    if listing.generation and listing.generation.is_dropped and not is_revived:
         return None
-    return observed.state.key if observed.state else next((each.manifest.key for each in reversed(observed.listing.sets)), None)
+    return state.key if state else next((each.manifest.key for each in reversed(listing.sets)), None)
 
 
 def how_to_add_key(observed: Observation) -> str:

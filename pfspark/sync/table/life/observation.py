@@ -70,7 +70,8 @@ class Observation:
         former_state: The last state, if it no longer counts.
         outdated_table: The user's table, if it is to be replaced. `table` is then None, because no row of it counts.
         former_layout: The layout of the generation that a reseed replaces.
-        rebuild: The rebuild that `replicate` has found, if any.
+        rebuild: The rebuild that the ruling has found, if any.
+        new_key: The key of the generation that the pass starts, if it does.
     """
 
     request: Request
@@ -84,6 +85,7 @@ class Observation:
     outdated_table: TableView | None = None
     former_layout: Layout | None = None
     rebuild: Rebuild | None = None
+    new_key: tuple[str, ...] | None = None
 
     @property
     def incarnation(self) -> int:
@@ -228,7 +230,7 @@ def observe_table(request: Request, records: Records, history: History | None = 
     try:
         table = TableView.find(spark, request.name, records.states[0].known_table if records.states else None, history)
     except NotDeltaError:
-        if not (records.states and request.is_from_replicate):
+        if not records.states:
             raise
         table = None  # a view or a table of another format has taken the place of the replicated one
     validate_session(spark, settings_for_table(is_partitioned_by_time=table is not None and table.has_time_partitions))

@@ -66,30 +66,6 @@ def refuse_unsent_rebuild(request: Request, cause: str) -> RefusedError:
     )
 
 
-def agreed_key(request: Request, recorded: tuple[str, ...] | None) -> tuple[str, ...]:
-    """Return the key columns to use: the `recorded` ones of the replicated table, or else those that the call names.
-
-    An empty tuple means that the table has no key. Raise UsageError if neither is known, and RefusedError if they differ.
-    """
-    if recorded is None:
-        if request.key is None:
-            raise UsageError(
-                f"No rows of table {request.name.shown} have arrived from another site, so its key is unknown. Nothing was "
-                "changed. Name the key columns with --key, or declare with --no-key that it has none. To fetch the rows of other "
-                f"sites first, {request.commands.of_lake('run', '--flush')}."
-            )
-        return request.key
-    if request.key not in (None, recorded):
-        assert request.key is not None
-        wanted = describe_key(request.key).removeprefix("the key ") if request.key else "none"
-        raise RefusedError(
-            f"Table {request.name.shown} is replicated with {describe_key(recorded)}, not {wanted}. Nothing was changed. To "
-            f"change the key, and replace the tables of the other sites with this one, {request.commands.reseed()}. To keep it, "
-            f"{request.commands.with_key(None).repeat()}."
-        )
-    return recorded
-
-
 def combined_schema(request: Request, folder: StructType, table: TableView, key: tuple[str, ...], *, is_new: bool) -> StructType:
     """Return the union of the table's columns and the replicated ones (`folder`), each in the wider of its types.
 

@@ -13,7 +13,7 @@ from pfspark.rules import row_checks, row_decisions
 from pfspark.rules.row_decisions import Wait
 from pfspark.sync.table.change_sets import generations
 from pfspark.sync.table.change_sets.generations import Generation
-from pfspark.sync.table.life import Action
+from pfspark.sync.table.life import Action, key_choice
 from pfspark.sync.table.life.observation import Observation
 from pfspark.sync.table.state.pass_state import State
 
@@ -175,18 +175,18 @@ def _inheritable(observed: Observation) -> dict[str, int]:
     return {writer: number for writer, number in observed.cursors.items() if writer in writers}
 
 
-def enter_generation(observed: Observation, action: Action, key: tuple[str, ...] | None) -> Observation:
-    """Return the observation, adjusted so that the later steps carry out `action` with the key columns `key`.
+def enter_generation(observed: Observation, action: Action) -> Observation:
+    """Return the observation, adjusted so that the later steps carry out `action`.
 
     A pass that reseeds starts a new generation. One that exchanges edits keeps its state, unless that belongs to another
     generation. One that replaces the table treats it as missing and never synchronized, so that all replicated rows are written.
     The real table and state then move to `outdated_table` and `former_state`.
 
     Raises:
-        UsageError: If the table to reseed from does not exist.
+        UsageError: If the table to reseed from does not exist, or lacks a key on which the call insists.
     """
-    request, state = replace(observed.request, key=key), observed.state
-    observed = replace(observed, request=request, action=action)
+    request, state = observed.request, observed.state
+    observed = replace(observed, action=action)
     if action in (Action.RESEED, Action.SEND_DIFFERENCE):
         return _start_generation(observed)
     if action is Action.SYNCHRONIZE and (state is None or state.generation == observed.listing.generation):
@@ -217,6 +217,7 @@ def _start_generation(observed: Observation) -> Observation:
             f"Nothing was changed. To give these up, replicate it as usual and approve their deletion first. To discard this "
             f"table's rows, and take the replicated ones, {commands.repeat('--refill')}."
         )
+    key_choice.check_new_key(observed, key := key_choice.key_for_reseed(observed))
     if observed.rebuild:
         generation = generation.model_copy(update={"micros": observed.rebuild.micros})
     if observed.action is Action.RESEED:
@@ -227,7 +228,7 @@ def _start_generation(observed: Observation) -> Observation:
             update={"full_copy": generations.full_copy_of(state.generation), "inherits": _inheritable(observed)}
         )
         started = with_state(observed, state.before_any_commit().in_generation(generation, generation.founder))
-    return replace(started, listing=observed.listing.at_least(generation))
+    return replace(started, new_key=key, listing=observed.listing.at_least(generation))
 
 
 def next_generation(observed: Observation) -> Generation:

@@ -156,7 +156,6 @@ def _known_facts(observed: Observation, finding: Finding, holds: Holds | None) -
         rivalry=rivalry,
         command=_command(request.options),
         verdict=verdicts.on_table(observed, holds) if holds else None,
-        is_from_replicate=request.is_from_replicate,
         sends=request.options.allowed_to_send,
         never_deletes=not sends_deletions,
         has_key=bool(state and state.key),
@@ -167,7 +166,7 @@ def _known_facts(observed: Observation, finding: Finding, holds: Holds | None) -
         has_edits_unseen_by_reseed=reseeding.has_edits_unseen_by_reseed(observed),
         has_unapplied_rows=any(each.follows(observed.cursors) and not each.key for each in others),
     )
-    if change in (Change.REBUILT, Change.RECREATED) and request.is_from_replicate and not facts.has_other_writers:
+    if change in (Change.REBUILT, Change.RECREATED) and not facts.has_other_writers:
         is_reusable = reseeding.has_reusable_records(observed) and _copies_accept_edits(observed)
         facts = replace(facts, has_same_definition=_has_same_definition(observed), has_reusable_records=is_reusable)
     return facts, rebuilt_at
@@ -189,12 +188,9 @@ def _folder_change(observed: Observation, change: Change) -> FolderChange:
 
 
 def _rebuilt_at(observed: Observation, finding: Finding) -> int | None:
-    """Return when a user last rebuilt or overwrote the table, in microseconds, if no pass has sent that yet.
-
-    Return None if there is no such change, or if the caller is not `replicate`.
-    """
+    """Return when a user last rebuilt or overwrote the table, in microseconds, if no pass has sent that yet."""
     table = observed.table
-    if not (table and observed.state and observed.request.is_from_replicate):
+    if not (table and observed.state):
         return None
     if finding.rebuild:
         version = finding.rebuild.version

@@ -21,7 +21,7 @@ from pfspark.sync.table.delta.keyless import NewKeys
 from pfspark.sync.table.delta.layouts import Layout
 from pfspark.sync.table.delta.schema_changes import Prerequisite
 from pfspark.sync.table.delta.view import TableView
-from pfspark.sync.table.life import Action, refusals
+from pfspark.sync.table.life import Action, key_choice, refusals
 from pfspark.sync.table.life.observation import Observation
 from pfspark.sync.table.planning import layout_source
 from pfspark.sync.table.planning.layout_source import Alteration
@@ -298,7 +298,7 @@ def _combine_columns(observed: Observation, situation: Situation) -> Columns:
     types. This raises an error if the keys or the columns cannot be combined.
     """
     request, table, listing = observed.request, observed.table, observed.listing
-    key = refusals.agreed_key(request, observed.state.key if listing.key is None and observed.state else listing.key)
+    key = key_choice.key_of_pass(observed)
     schema = of_folder = listing.schema(listing.complete)
     if table:
         schema = refusals.combined_schema(request, of_folder, table, key, is_new=situation is Situation.FIRST)
