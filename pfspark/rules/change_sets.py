@@ -9,7 +9,7 @@ change numbers of the others.
 
 from __future__ import annotations
 
-from pyspark.sql import Column, DataFrame, Window
+from pyspark.sql import Column, DataFrame, Window, WindowSpec
 from pyspark.sql import functions as F
 
 from pfspark import cnset
@@ -29,7 +29,10 @@ BATCHES = "folder string, id string, writer string, item string, hash string, ve
 SUMMARIES = "org string, store string, folder string, id string, origin string, cn_min bigint, cn_max bigint"
 MIN_SUMMARIZED_BATCHES = 4
 """A pass that needs the batches behind a summary lists the folder again, which costs more than reading a few."""
-_ORDERING = "previous bigint, number bigint, versions bigint, superseded_by map<string,bigint>"
+_ORDERING = (
+    "previous bigint, number bigint, versions bigint, superseded_by map<string,bigint>, chain array<array<string>>, "
+    "withdrawn array<array<bigint>>"
+)
 
 
 @rule(BATCHES)
@@ -68,18 +71,19 @@ def with_summaries(batches: DataFrame, *, summaries: DataFrame, edited: DataFram
 
 
 @rule(
-    "folder string, manifest string, is_complete boolean, is_linked boolean, is_ready boolean, "
+    "folder string, manifest string, is_complete boolean, is_linked boolean, is_reached boolean, is_ready boolean, fork bigint, "
     "summary struct<origin:string,cn_min:bigint,cn_max:bigint>"
 )
 def in_order(batches: DataFrame, *, cursors: DataFrame) -> DataFrame:
     """Return each change set of which the store has a batch.
 
-    It `is_complete` if the store has all its batches. It `is_ready` if complete change sets also lead to it from the writer's
-    cursor, and it `is_linked` if they do from the start. Change sets overlap if one replaces others. A complete one gets a
-    `summary` if it has many batches, and these have consecutive change numbers.
+    It `is_complete` if the store has all its batches. It `is_reached` if complete change sets also lead to it from the
+    writer's cursor, and it `is_linked` if they do from the start. One that goes beyond a `fork` is neither. Change sets overlap
+    if one replaces others. A complete one gets a `summary` if it has many batches, and these have consecutive change numbers.
 
-    A rewritten change set lacks the versions that later ones have superseded. It is ready only together with these, because a
-    table would otherwise show a state that the writer's never had.
+    A reached change set `is_ready` to be applied, with two exceptions. A rewritten one lacks the versions that later ones have
+    superseded, and waits for these, because a table would otherwise show a state that the writer's never had. And a cursor on a
+    withdrawn branch says nothing about the other branch, so nothing is ready until all of that has arrived.
     """
     post = F.struct(*(value.alias(name) for name, value in _post_of("item").items()))
     by_body = batches.groupBy("folder", "manifest", "writer", "hash", "versions")  # a recovery can post a batch again
@@ -106,14 +110,55 @@ def in_order(batches: DataFrame, *, cursors: DataFrame) -> DataFrame:
     needed = F.when(is_complete & ~is_applied, F.try_element_at("superseded_by", F.col("writer")))
     all_needed = F.max(needed).over(ordered.rowsBetween(Window.unboundedPreceding, 0))
     can_end = F.col("is_reached") & (F.coalesce(all_needed, F.lit(START)) <= F.col("number"))
-    last_end = F.max("end").over(ordered.rowsBetween(Window.unboundedPreceding, Window.unboundedFollowing))
-    return reached.withColumn("end", F.when(can_end, F.col("number"))).select(
+    of_writer = ordered.rowsBetween(Window.unboundedPreceding, Window.unboundedFollowing)
+    is_cursor_withdrawn = F.exists("withdrawn", lambda ends: (ends[0] < F.col("cursor")) & (F.col("cursor") < ends[1]))
+    is_in_doubt = F.count_if(is_cursor_withdrawn & ~F.col("is_linked")).over(of_writer) > 0
+    has_successors = F.coalesce(F.col("number") <= F.max("end").over(of_writer), F.lit(False))
+    is_sound = F.isnull("fork")
+    return _with_forks(reached.withColumn("end", F.when(can_end, F.col("number"))), of_writer).select(
         "folder",
         "manifest",
         is_complete.alias("is_complete"),
-        "is_linked",
-        (F.col("is_reached") & F.coalesce(F.col("number") <= last_end, F.lit(False))).alias("is_ready"),
+        (F.col("is_linked") & is_sound).alias("is_linked"),
+        (F.col("is_reached") & is_sound).alias("is_reached"),
+        (F.col("is_reached") & is_sound & has_successors & ~is_in_doubt).alias("is_ready"),
+        "fork",
         F.when(is_complete, F.col("summary")).alias("summary"),
+    )
+
+
+def _with_forks(sets: DataFrame, of_writer: WindowSpec) -> DataFrame:
+    """Add the number up to which a writer's change sets agree, as the `fork` of those that go beyond it.
+
+    A `chain` has the number and the token of each pass that a change set covers, and of the pass before. Two chains disagree if
+    one has a pass in their common range that the other lacks. The fork is the last pass that such chains share, or else the
+    earliest number that one of them follows.
+    """
+    links = F.transform("chain", lambda link: F.struct(link[0].try_cast("bigint").alias("number"), link[1].alias("token")))
+    own = F.col("links")
+
+    def shared_with(other: Column) -> Column:
+        def is_same(first: Column, second: Column) -> Column:
+            has_unknown_token = (first.token == "") | (second.token == "")
+            return (first.number == second.number) & ((first.token == second.token) | has_unknown_token)
+
+        return F.filter(own, lambda link: F.exists(other, lambda each: is_same(link, each))).number
+
+    def disagrees(other: Column) -> Column:
+        low = F.greatest(F.array_min(own.number), F.array_min(other.number))
+        high = F.least(F.array_max(own.number), F.array_max(other.number))
+        covered = F.filter(F.array_union(own.number, other.number), lambda number: number.between(low, high))
+        return (F.size(own) > 0) & (F.size(other) > 0) & (F.size(covered) > F.size(shared_with(other)))
+
+    rivals = F.col("rivals")
+    last_shared = F.max(F.array_max(F.flatten(F.transform(rivals, shared_with)))).over(of_writer)
+    first_previous = F.min(F.when(F.size(rivals) > 0, F.col("previous"))).over(of_writer)
+    return (
+        sets.withColumn("links", links)
+        .withColumn("all_links", F.collect_list("links").over(of_writer))
+        .withColumn("rivals", F.filter("all_links", disagrees))
+        .withColumn("agreed", F.coalesce(last_shared, first_previous))
+        .withColumn("fork", F.when(F.col("number") > F.col("agreed"), F.col("agreed")))
     )
 
 

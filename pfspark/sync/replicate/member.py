@@ -30,6 +30,7 @@ from pfspark.sync.control.requests import AdminRequest
 from pfspark.sync.control.supervision import RecordedPasses
 from pfspark.sync.replicate.results import TableResult, table_result
 from pfspark.sync.store import Site
+from pfspark.sync.table.attempt import Attempt, UneditedCopy
 from pfspark.sync.table.change_sets import generations
 from pfspark.sync.table.change_sets.listing import Folder, read_contents
 from pfspark.sync.table.checks.cross_check import CrossCheck
@@ -42,7 +43,7 @@ from pfspark.sync.table.life.observation import Observation, Progress, is_behind
 from pfspark.sync.table.life.ruling import rule_on_table
 from pfspark.sync.table.notices import Kind, Notice, PassLog
 from pfspark.sync.table.remedies import as_problem
-from pfspark.sync.table.request import Request, UneditedCopy
+from pfspark.sync.table.request import Request
 from pfspark.sync.table.state import moves
 from pfspark.sync.table.state.records import Records, read_all_records
 from pfspark.sync.table.supervisor import Supervisor
@@ -145,7 +146,11 @@ def observe_all(shared: Shared, members: Sequence[Member], pool: ThreadPoolExecu
     histories = _read_histories(site, [each.request.name.sql for each in expected], pool)
     found = pool.map(lambda each: _try_to_observe_table(each, records[each.pair], histories.get(each.name.sql)), of_tables)
     tables = {member.name: each for member, each in zip(members, found, strict=True) if each}
-    positions = [position_of(each.request, tables[each.name][1].state, each.folder) for each in members if each.name in tables]
+    positions = [
+        position_of(Attempt.first(each.request), tables[each.name][1].state, each.folder)
+        for each in members
+        if each.name in tables
+    ]
     if not positions:
         return [*members]
     contents = read_contents(lookup, positions)
@@ -161,7 +166,7 @@ def observe_all(shared: Shared, members: Sequence[Member], pool: ThreadPoolExecu
             return None
         if is_behind(listing, progress.state):
             return None
-        return Observation(member.request, lookup, table, records[member.request.pair], progress, listing)
+        return Observation(Attempt.first(member.request), lookup, table, records[member.request.pair], progress, listing)
 
     return [replace(each, observed=observed(each)) if each.name in tables else each for each in members]
 
@@ -198,7 +203,7 @@ def _try_to_observe_table(
     """
     try:
         with reporting_failures(f"Table {request.name.shown} cannot be read"):
-            return observe_table(request, records, history)
+            return observe_table(Attempt.first(request), records, history)
     except PfsparkError as error:
         logger.info("Leaving the error to the table's pass, which records it: %s", error)
         return None
@@ -229,16 +234,16 @@ def make_pass(member: Member, shared: Shared) -> Outcome:
         is_first = not logs and options == request.options
         logs.append(log := PassLog(request.store.root_path, reports, recorder.health.table, ignored=Kind.RETIREMENT))
         with explaining_failures(request, "replicated"), request.store.new_pass(), logging_progress(f"replicating {shown}"):
-            of_pass = replace(request, options=options, unedited_copy=_unedited_copy(request, former))
+            attempt = Attempt.first(request, options, _unedited_copy(request, former))
             observed = (
-                replace(member.observed, request=of_pass)
+                replace(member.observed, attempt=attempt)
                 if is_first and member.observed
-                else observe(of_pass, request.store.current())
+                else observe(attempt, request.store.current())
             )
             if member.creator != request.store.name and _must_wait_for_first_rows(observed):
                 log.report(_waiting_for_first_rows(member))
             else:
-                run_pass(of_pass, Supervisor(log, renew, holds, shared.clock_warnings), observed)
+                run_pass(attempt, Supervisor(log, renew, holds, shared.clock_warnings), observed)
             log.facts = log.facts and shared.cross_check.check(holds.health, log.facts, member.folder, request.commands)
         return log
 
@@ -297,7 +302,7 @@ def _as_problem(request: Request, notice: str) -> str:
 def _is_absent(observed: Observation) -> bool:
     """Return whether a table has never existed here, and the pass cannot create it."""
     # Creating the table takes change sets in the folder, and a call that may write received rows.
-    can_create = observed.listing.all_sets and observed.request.options.receives
+    can_create = observed.listing.all_sets and observed.options.receives
     return not (observed.table or observed.records.states or can_create)
 
 
@@ -307,7 +312,7 @@ def _must_wait_for_first_rows(observed: Observation) -> bool:
     That site is about to send its rows, and equal rows can be paired only if they arrive first. A table does not wait if it was
     synchronized before, or with `--no-wait`, a reseed or a refill.
     """
-    options = observed.request.options
+    options = observed.options
     return bool(observed.table and options.wait) and not (
         observed.listing.all_sets or observed.state or options.reseed or options.refill
     )
@@ -344,7 +349,7 @@ def _unedited_copy(request: Request, former: Sequence[Health]) -> UneditedCopy |
     no user has changed its rows or replaced it since its last pass.
     """
     for records in (moves.records_of(request.store, each) for each in former if each.table):
-        table, progress = observe_table(request, records)
+        table, progress = observe_table(Attempt.first(request), records)
         if not (table and (state := progress.state) and state.commit) or state.tally.has_waiting_keys:
             continue
         # A refill or a reset gives the table another writer, so the site's earlier ones count too.
@@ -381,7 +386,7 @@ def verify_table(member: Member, shared: Shared) -> Outcome:
     request = member.request
     try:
         with explaining_failures(request, "verified"), request.store.new_pass():
-            observed = member.observed or observe(request, request.store.current())
+            observed = member.observed or observe(Attempt.first(request), request.store.current())
             generation = observed.listing.generation
             is_retired = (
                 generation and generation.is_dropped and rule_on_table(observed, equals_replicated).action is Action.RETIRE

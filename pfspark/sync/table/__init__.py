@@ -1,6 +1,6 @@
 """Synchronize a Delta table with a folder, whose items are batches of row versions.
 
-Start reading at `table_pass`, which calls four packages in turn. Each imports only from those before it:
+Start reading at `table_pass`. Its `deciding` and `tasks` call four packages, each of which imports only from those before it:
 
 1. `life` decides what happens to the table as a whole.
 2. `planning` finds the columns and the change sets of the pass.

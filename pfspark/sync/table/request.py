@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import NamedTuple
 
 from pfspark.query.syncs.sync_health import TableFacts
 from pfspark.sync.control.options import Options
@@ -11,16 +10,9 @@ from pfspark.sync.records import digest
 from pfspark.sync.store import Store
 from pfspark.sync.table.change_sets.generations import Generation
 from pfspark.sync.table.change_sets.listing import Folder
-from pfspark.sync.table.delta.history import MARKER_PREFIX, Commit
+from pfspark.sync.table.delta.history import MARKER_PREFIX
 from pfspark.sync.table.delta.names import TableName
 from pfspark.sync.table.remedies import Commands
-
-
-class UneditedCopy(NamedTuple):
-    """A `commit` at which a table had only rows that other `stores` have sent to a folder which is now superseded."""
-
-    commit: Commit
-    stores: frozenset[str]
 
 
 @dataclass(frozen=True)
@@ -34,9 +26,6 @@ class Request:
         is_full: Whether all rows are compared.
         is_policy_exempt: Whether the user has declared that no row filter or column mask applies to this session.
         is_keyless: Whether the user has declared that the table has no key, so that equal updates of a row may all stay.
-        only_appends: Whether an earlier attempt of the pass has found that Delta aborts every MERGE.
-        measures_rows: Whether an earlier attempt has found a row that is too large to be sent.
-        unedited_copy: Set if the table is only a copy from a folder that this one has superseded.
         insists_on_key: Whether the call is refused if it names another key than the replicated one, or if no key is known.
             Otherwise the replicated key holds, and a table that declares none has none.
         inherits_access: Whether the directory of a new copy gets the access of its parent, instead of being private.
@@ -50,9 +39,6 @@ class Request:
     is_full: bool = False
     is_policy_exempt: bool = False
     is_keyless: bool = False
-    only_appends: bool = False
-    measures_rows: bool = False
-    unedited_copy: UneditedCopy | None = None
     insists_on_key: bool = False
     inherits_access: bool = False
 

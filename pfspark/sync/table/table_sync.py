@@ -9,7 +9,6 @@ import logging
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from dataclasses import replace
 from datetime import UTC, datetime
 
 from pfspark.errors import LakeError, PfsparkError, RefusedError
@@ -25,6 +24,7 @@ from pfspark.sync.control.health import read_health
 from pfspark.sync.control.holds import Holds
 from pfspark.sync.control.options import Counts, Options, Reports
 from pfspark.sync.control.supervision import supervise
+from pfspark.sync.table.attempt import Attempt
 from pfspark.sync.table.checks.cross_check import CrossCheck
 from pfspark.sync.table.checks.verification import Verification, verify
 from pfspark.sync.table.checks.verification_log import record_verifications
@@ -61,17 +61,17 @@ def synchronize(request: Request, reports: Reports, sweep: Sweep) -> Counts:
         log = PassLog(store.root_path, reports, holds.health.table, ignored=Kind.EDITED_COPY)  # its next call may send
         try:
             with explaining_failures(request, "synchronized"):
-                with_options = replace(request, options=options)
-                observed = observe(with_options, unused_lookups.pop() if unused_lookups else store.current())
+                attempt = Attempt.first(request, options)
+                observed = observe(attempt, unused_lookups.pop() if unused_lookups else store.current())
                 if _may_have_moved(observed) and moves.follow_move(request, observed.table, renew):
-                    observed = observe(with_options, store.current())
-                run_pass(with_options, Supervisor(log, renew, holds, clock_warnings), observed)
+                    observed = observe(attempt, store.current())
+                run_pass(attempt, Supervisor(log, renew, holds, clock_warnings), observed)
                 cross_check = CrossCheck(store, is_watching=options.watch)
                 log.facts = log.facts and cross_check.check(holds.health, log.facts, observed.listing.folder, request.commands)
                 log.report_differences()
                 log.sweeps = holds.health.sweeps
                 if not (options.dry_run or options.is_repair):
-                    log.sweeps, has_swept = sweep(with_options, log.sweeps, renew)
+                    log.sweeps, has_swept = sweep(request, log.sweeps, renew)
                     log.has_edits |= has_swept
         finally:
             for each in log.undo_advice:
@@ -85,7 +85,7 @@ def synchronize(request: Request, reports: Reports, sweep: Sweep) -> Counts:
 
 def _may_have_moved(observed: Observation) -> bool:
     """Return whether the table's records may be stored under a former name, because only its folder has seen a pass."""
-    return bool(observed.listing.all_sets) and not (observed.records.states or observed.request.options.dry_run)
+    return bool(observed.listing.all_sets) and not (observed.records.states or observed.options.dry_run)
 
 
 def verify_table(request: Request, reports: Reports) -> Counts:
@@ -103,7 +103,7 @@ def verify_table(request: Request, reports: Reports) -> Counts:
 
     try:
         with explaining_failures(request, "verified"):
-            verification = verify(observe(request, store.current()))
+            verification = verify(observe(Attempt.first(request), store.current()))
     except (LakeError, RefusedError) as error:
         record(error)
         raise

@@ -1,4 +1,4 @@
-"""Carry out the decisions of a pass, and report them. `table_pass` gives the order of the writes.
+"""Carry out the decisions of a pass, and report them. `exchange` gives the order of the writes.
 
 | Module | Writes |
 |---|---|

@@ -23,7 +23,6 @@ from pfspark.sync.table.delta.fallbacks import try_read
 from pfspark.sync.table.delta.history import LoggedCommit
 from pfspark.sync.table.delta.keyless import NewKeys
 from pfspark.sync.table.delta.view import TableView
-from pfspark.sync.table.delta.write_errors import TableChangedError
 from pfspark.sync.table.planning.plan import Plan
 from pfspark.sync.table.rows.checksums import Checksum
 from pfspark.sync.table.rows.sizing import lazy
@@ -31,29 +30,23 @@ from pfspark.sync.table.state.pass_state import State, Tally
 from pfspark.sync.table.state.records import Records, read_records
 
 
-def record_damaged_rows(plan: Plan, decisions: Decisions) -> bool:
-    """Store corrected records if a comparison of all rows has found some that no commit explains. Return whether it has.
+def find_damaged_rows(plan: Plan, decisions: Decisions) -> Relation | None:
+    """Return corrected records if a comparison of all rows has found some that no commit explains.
 
     Such rows differ from their records already in the version that the last pass saw. That version is read only if the pass has
     found more edits than the commits since then have made. A user who asks for the comparison wants every difference sent.
     """
     observed, state, table = plan.observed, plan.observed.state, plan.observed.table
-    request, records = observed.request, observed.records
-    if not (table and state and state.commit and decisions.mode.is_full) or request.is_full or request.options.dry_run:
-        return False
+    if not (table and state and state.commit and decisions.mode.is_full) or observed.attempt.is_full or observed.options.dry_run:
+        return None
     if not _describes_its_commit(plan) or observed.new_rows is None or decisions.totals.new_rows <= observed.new_rows:
-        return False
+        return None
     version = state.commit.version
     altered = try_read(
-        lambda: compare_versions(table, records, state, version, reads_earlier=False),
+        lambda: compare_versions(table, observed.records, state, version, reads_earlier=False),
         f"Taking all differences for edits, because version {version} of {table.name.shown} cannot be read",
     )
-    if altered is None or altered.is_empty:
-        return False
-    if records.is_outdated():
-        raise TableChangedError
-    records.append(state.with_damaged_rows(tally_with(records, state, altered)), altered)
-    return True
+    return None if altered is None or altered.is_empty else altered
 
 
 def _describes_its_commit(plan: Plan) -> bool:

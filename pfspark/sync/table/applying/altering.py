@@ -7,13 +7,13 @@ runs, so that a pass after a kill does not take them for those of a local user.
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 
 from pfspark.sync.table.applying.other_writers import require_safe_commits
 from pfspark.sync.table.applying.writing import read_written_table, require_current, store_altered
 from pfspark.sync.table.delta import constraints, layout_changes, layouts
 from pfspark.sync.table.delta.constraints import Violation
-from pfspark.sync.table.delta.layout_changes import Omission
+from pfspark.sync.table.delta.layout_changes import LayoutChange, Omission
 from pfspark.sync.table.delta.layouts import Layout, is_followed
 from pfspark.sync.table.delta.view import TableView
 from pfspark.sync.table.notices import Notice, PassLog
@@ -25,24 +25,28 @@ from pfspark.sync.table.state.pass_state import State
 logger = logging.getLogger(__name__)
 
 
-def remove_parts(plan: Plan) -> bool:
-    """Drop the constraints and defaults that the source has dropped or changed. Return whether the pass must start again.
+def due_removals(plan: Plan) -> list[LayoutChange]:
+    """Return the changes that drop the constraints and defaults which the source has dropped or changed."""
+    observed, alteration = plan.observed, plan.alteration
+    if not (alteration and observed.table) or observed.options.dry_run or observed.attempt.keeps_layout:
+        return []
+    return [*layout_changes.removals(observed.table, alteration.current, alteration.wanted)]
+
+
+def remove_parts(plan: Plan, removals: Sequence[LayoutChange]) -> bool:
+    """Make the `due_removals`, and return whether all have succeeded.
 
     A removal that is refused does not prevent the write, which may not need it. `add_parts` then reports it.
     """
-    observed, alteration, table = plan.observed, plan.alteration, plan.observed.table
-    if not (alteration and table) or observed.request.options.dry_run:
-        return False
-    if not (removals := [*layout_changes.removals(table, alteration.current, alteration.wanted)]):
-        return False
+    observed, alteration = plan.observed, plan.alteration
+    assert alteration is not None and observed.table is not None
     require_safe_commits(plan)
     require_current(observed, has_read_rows=True)
     # The pass may have derived its state from the stored one, and only that may be stored again.
     stored = next((each for each in observed.records.states if observed.state and each.step == observed.state.step), None)
-    is_new = stored is not None and not alteration.changes.items() <= stored.altering.items()
-    if stored and is_new:
+    if stored and not alteration.changes.items() <= stored.altering.items():
         observed.records.append(stored.about_to_alter(alteration.inherited, alteration.changes))
-    return len(layout_changes.make_changes(table, removals)) < len(removals) or is_new
+    return not layout_changes.make_changes(observed.table, removals)
 
 
 def add_parts(plan: Plan, state: State, log: PassLog) -> State:

@@ -16,6 +16,7 @@ from pfspark.sync.table.change_sets import batches, pruning, rewriting
 from pfspark.sync.table.change_sets.batches import open_batches
 from pfspark.sync.table.change_sets.listing import Listing, list_change_sets, open_folder
 from pfspark.sync.table.change_sets.manifests import Manifest
+from pfspark.sync.table.life.observation import Observation
 from pfspark.sync.table.request import Request
 from pfspark.sync.table.rows.key_filter import ALL_KEYS, key_filter
 from pfspark.sync.table.rows.sizing import for_join, is_bulk, materialized
@@ -38,13 +39,14 @@ class Due(Enum):
     """The batches have more superseded versions than the table has rows."""
 
 
-def schedule(request: Request, listing: Listing, state: State, sent: int) -> tuple[Due, State]:
+def schedule(observed: Observation, state: State, sent: int) -> tuple[Due, State]:
     """Decide which compaction should follow a pass that sends `sent` versions, and return it with the state to store.
 
     If superseded versions are to be pruned, that state's count of the versions since the last such check is reset.
     """
+    listing = observed.listing
     keeps_versions = sent or any(each.versions and each.keeper == listing.folder.store for each in listing.complete)
-    is_check_due = request.options.sends and keeps_versions and state.tally.unchecked * CHECKS_PER_TURNOVER >= state.tally.rows
+    is_check_due = observed.options.sends and keeps_versions and state.tally.unchecked * CHECKS_PER_TURNOVER >= state.tally.rows
     if is_check_due and is_mostly_superseded(listing, state, sent):
         return Due.SUPERSEDED, state.with_versions_checked()
     # `complete` has the change sets that have arrived in full.

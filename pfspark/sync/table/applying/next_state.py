@@ -28,7 +28,7 @@ def next_state(plan: Plan, decisions: Decisions, held: Held, notices: Sequence[N
     totals, observed = decisions.totals, plan.observed
     last, table = observed.state, observed.table
     earlier = [each for each in (last, observed.former_state) if each]
-    sends_deletions = observed.request.options.allowed_to_send is Allowed.ROWS_AND_DELETIONS
+    sends_deletions = observed.options.allowed_to_send is Allowed.ROWS_AND_DELETIONS
     tally = _tally(decisions, *_sums_before(observed))
     state = State(
         step=next_step(max((each.step for each in observed.records.states), default=0)),
@@ -97,7 +97,7 @@ def _rows_before_hold(plan: Plan, held: Held, tally: Tally) -> dict[Wait, int]:
 
     A pass that sees no deletions in a direction keeps that size, because the rows that it writes must not dilute the loss.
     """
-    last, options = plan.observed.state, plan.observed.request.options
+    last, options = plan.observed.state, plan.observed.options
     is_reviewed = {Wait.SEND: options.sends and options.delete, Wait.WRITE: plan.may_write and options.delete}
     earlier = last.rows_before_hold if last else {}
     kept = {direction: rows for direction, rows in earlier.items() if tally.waiting[direction] and not is_reviewed[direction]}

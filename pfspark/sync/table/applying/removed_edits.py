@@ -42,7 +42,7 @@ _TAG = f"{MARKER_PREFIX}undo"
 def after_pass(plan: Plan, decisions: Decisions) -> list[tuple[int, int]]:
     """Return the `State.removed_edits` that a pass leaves. It has some only if it carries out a rejection."""
     observed, inputs, table = plan.observed, decisions.inputs, plan.observed.written_table
-    refills_unasked = observed.action is Action.REFILL and not observed.request.options.refill
+    refills_unasked = observed.action is Action.REFILL and not observed.options.refill
     if table is None or not (refills_unasked or not inputs.restored.is_empty or not inputs.discarded.is_empty):
         return []
     if (unsent := find_unsent_commits(observed, table)) is None:
@@ -83,7 +83,7 @@ def _repeat_span(observed: Observation, table: TableView, before: int, after: in
     writes = _updates(edits, earlier, later) if key else _insertions_and_removals(edits, earlier, later)
     [counts] = to_records(writes.agg(F.count("*").alias("writes"), F.count_if("is_removal").alias("removals")))
     # Deletions that would have been held are among those that the administrator has rejected.
-    if Loss(2 * counts["removals"] - counts["writes"], observed.tally.rows).exceeds(observed.request.options.limit):
+    if Loss(2 * counts["removals"] - counts["writes"], observed.tally.rows).exceeds(observed.options.limit):
         writes, counts["writes"] = writes.where("not is_removal"), counts["writes"] - counts["removals"]
     if counts["writes"]:
         rows = writes.select("key", "expected", "is_removal", *columns.value_names(table.schema))

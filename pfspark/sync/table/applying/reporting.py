@@ -29,7 +29,6 @@ from pfspark.sync.table.life.observation import Observation
 from pfspark.sync.table.notices import Kind, Notice, PassLog
 from pfspark.sync.table.planning.plan import Plan
 from pfspark.sync.table.remedies import as_problem, keep_replicating
-from pfspark.sync.table.request import Request
 from pfspark.sync.table.state.pass_state import State
 
 logger = logging.getLogger(__name__)
@@ -74,7 +73,7 @@ def _edits_of_receiver(observed: Observation, state: State) -> Iterator[Notice]:
     request, edits = observed.request, state.tally.waiting.get(Wait.SEND)
     writers = (*state.cursors, *(state.generation.seen if state.generation else ()))
     has_sent = request.store.name in map(generations.store_of, writers)
-    if edits and not (request.options.sends or has_sent):
+    if edits and not (observed.options.sends or has_sent):
         cause = f"users have changed {counted(edits, 'row')} here, but this site has only ever received it"
         refill, send = request.commands.repeat("--refill"), request.commands.sending_all().repeat()
         yield Notice(cause, f"To discard their changes, {refill}. To send them, {send}", edits, Kind.EDITED_COPY)
@@ -94,7 +93,7 @@ def _folder_notices(plan: Plan) -> Iterator[Notice]:
     arrived only in part. A call that does not write the table gets none.
     """
     request = plan.observed.request
-    if not request.options.receives:
+    if not plan.observed.options.receives:
         return
     yield from (describe_fork(each, request.commands) for each in plan.observed.listing.forks)
     if prerequisites := plan.columns.prerequisites:
@@ -123,13 +122,14 @@ def _lake_of(local: Store, store: str) -> str:
     return hosts.lakes.get(hosts.stores.get(store, ""), local.tables.where) if hosts else local.tables.where
 
 
-def row_notices(decisions: Decisions, held: Held, request: Request) -> Iterator[Notice]:
+def row_notices(decisions: Decisions, held: Held, observed: Observation) -> Iterator[Notice]:
     """Yield a notice for each reason why the pass has not sent, written or deleted some rows, with a remedy.
 
     Examples are invalid keys, an append-only table and held deletions. The notices stay true until one of the sides changes, so
     passes without work repeat them.
     """
-    totals, options, commands = decisions.totals, request.options, request.commands
+    request = observed.request
+    totals, options, commands = decisions.totals, observed.options, request.commands
     remedies = {
         "repeat": commands.repeat(),
         "refill": commands.repeat("--refill"),
@@ -219,7 +219,7 @@ def report_replacement(observed: Observation, replacement: Replacement, log: Pas
 def report_discarded_rows(observed: Observation, table: TableView, cause: str, count: int | None, log: PassLog) -> None:
     """Name the version of the table that still has the rows which a pass has discarded. `count` is None if it is unknown."""
     version = log.previous_version = table.commit.version
-    if not observed.request.options.dry_run:
+    if not observed.options.dry_run:
         rows = "its local rows, which could not be read" if count is None else counted(count, "local row")
         read = run_sql(f"SELECT * FROM {table.name.sql} VERSION AS OF {version}")
         logger.warning("%s, and discarded %s. Version %d has them. To read it, %s.", cause, rows, version, read)

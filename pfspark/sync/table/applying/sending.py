@@ -111,7 +111,7 @@ def _held_deletions(observed: Observation, held: Held) -> HeldDeletions | None:
     It is a new one, with the next sequence number, if the count has changed and this call sends deletions or resets the table.
     Otherwise it is the last one, or None if there has been none.
     """
-    options, last = observed.request.options, observed.announced_deletions
+    options, last = observed.options, observed.announced_deletions
     count = hold.deletions if (hold := held.by_direction.get(Wait.SEND)) else 0
     if not (options.sends and (options.delete or options.reset)) or count == (last.count if last else 0):
         return last

@@ -49,7 +49,7 @@ def fit_replacement(plan: Plan, decisions: Decisions, composed: PackedRows | Non
     of_source = [*constraints.of_layout(plan.observed.listing.layout or Layout())]
     # The others are added after the rows, by statements that check them.
     kept = [each for each in constraints.of_layout(wanted) if each in constraints.of_layout(current)]
-    removable = [each for each in kept if each in of_source or (request.options.refill and each.removal is None)]
+    removable = [each for each in kept if each in of_source or (plan.observed.options.refill and each.removal is None)]
     unfit = _unfit_expressions(plan, removable, _new_rows(readable_decisions(decisions), composed)) if removable else []
     wanted, omitted = (
         wanted.without([each.constraint.part for each in unfit]),
@@ -63,25 +63,27 @@ def fit_replacement(plan: Plan, decisions: Decisions, composed: PackedRows | Non
     return replace(replacement, wanted=wanted, omitted=omitted)
 
 
-def enforce_constraints(plan: Plan, decisions: Decisions, composed: PackedRows | None, log: PassLog) -> bool:
-    """Check the rows to write against the table's constraints, and drop those that it has inherited and that do not fit here.
+def find_unfit_constraints(plan: Plan, decisions: Decisions, composed: PackedRows | None) -> list[Violation]:
+    """Return the constraints that the table has inherited, and that the rows to write violate only in this session.
 
-    Return whether any was dropped, so that the pass must read the table again. Raise RefusedError if a row violates another one.
+    Raise RefusedError if a row violates another one.
     """
-    table, request = plan.observed.table, plan.observed.request
+    table = plan.observed.table
     if not (table and decisions.totals.written and (required := [*constraints.of_table(table)])):
-        return False
+        return []
     found = constraints.violations(required, _new_rows(decisions, composed), plan.columns.schema, plan.columns.key)
     for each in found:
         if not (each.session_cause and _is_inherited(plan, table, each.constraint)):
             raise constraints.refusal(table.name, each)
-    if request.options.dry_run:
-        return False
-    for each in found:
+    return found
+
+
+def drop_constraints(table: TableView, unfit: Iterable[Violation], log: PassLog) -> None:
+    """Drop the results of `find_unfit_constraints`, and report each."""
+    for each in unfit:
         failure = f"refuses the rows of other sites, and must do without {describe_unfit(each)}. That has failed"
         schema_changes.alter(table, [f"ALTER TABLE {table.name.sql} {each.constraint.removal}"], failure)
         log.report(Notice(f"it goes on without {describe_unfit(each)}", describe_table(table.name.sql)))
-    return bool(found)
 
 
 def _is_inherited(plan: Plan, table: TableView, constraint: Constraint) -> bool:

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import uuid
 from collections.abc import Sequence
+from typing import NamedTuple
 
 from pyspark.sql import DataFrame
 from pyspark.sql import functions as F
@@ -47,16 +48,31 @@ def describe_fork(fork: Fork, commands: Commands) -> Notice:
     return Notice(cause, f"{merges}. {if_stuck}")
 
 
-def withdraw(observed: Observation, fork: Fork) -> bool:
-    """End a fork in one commit. Return False if some of its change sets have yet to arrive."""
-    listing, branches = observed.listing, fork.branches
+class Withdrawal(NamedTuple):
+    """How a `fork` ends: the branch that is `kept`, the `others`, and those of these that a restore has `undone` in the table."""
+
+    fork: Fork
+    kept: Sequence[Manifest]
+    others: Sequence[Sequence[Manifest]]
+    undone: Sequence[Sequence[Manifest]]
+
+
+def plan_withdrawal(observed: Observation, fork: Fork) -> Withdrawal | None:
+    """Choose the branch that stays. Return None if some of the change sets have yet to arrive."""
+    branches = fork.branches
     # Whatever disagrees with an earlier withdrawal is a remnant of the withdrawn branch, or comes from this table.
     closed = [each for each in branches if any(above == fork.number for one in each for above, _ in one.withdrawn)]
     kept = min(closed or branches, key=lambda each: (each[-1].commit.micros, each[-1].number, each[-1].id))
-    withdrawn, others = [each for each in fork.sets if each not in kept], [each for each in branches if each != kept]
+    others = [each for each in branches if each != kept]
     undone = [] if closed else [each for each in others if not _is_in_table(observed, fork, each)]
-    if not (withdrawn and all(_is_whole(listing, fork, each) for each in (kept, *undone))):
-        return False
+    are_whole = others and all(observed.listing.is_whole(each, after=fork.number) for each in (kept, *undone))
+    return Withdrawal(fork, kept, others, undone) if are_whole else None
+
+
+def withdraw(observed: Observation, withdrawal: Withdrawal) -> None:
+    """End a fork in one commit."""
+    listing, (fork, kept, others, undone) = observed.listing, withdrawal
+    withdrawn = [each for each in fork.sets if each not in kept]
     end = max(observed.cursors.get(fork.writer, START), *(each.number for each in fork.sets)) + 1
     closing = _closing_manifest(kept, end, {(fork.number, end), *(one for each in withdrawn for one in each.withdrawn)})
     posts = [batches.posts(listing.lookup.evaluator.spark.range(0), closing)]
@@ -66,7 +82,6 @@ def withdraw(observed: Observation, fork: Fork) -> bool:
         posts += _under_new_writer(listing, fork, branch, only_losers=branch not in undone)
     _remember_overwrite(observed, [each for branch in others if branch not in undone for each in branch], kept)
     rewriting.post_instead(observed.request.store, listing, posts, withdrawn)
-    return True
 
 
 def _remember_overwrite(observed: Observation, withdrawn: Sequence[Manifest], kept: Sequence[Manifest]) -> None:
@@ -83,14 +98,6 @@ def _is_in_table(observed: Observation, fork: Fork, branch: Sequence[Manifest]) 
     if token in {link.token for each in branch for link in fork.links_of(each)}:
         return True
     return table is not None and table.with_history_of(last).history.match(last) is Match.SAME
-
-
-def _is_whole(listing: Listing, fork: Fork, branch: Sequence[Manifest]) -> bool:
-    """Return whether the change sets of a branch agree, and lead from the fork to its end without a gap."""
-    reached = fork.number
-    for each in sorted((each for each in branch if each in listing.complete), key=lambda each: each.previous):
-        reached = max(reached, each.number) if each.previous <= reached else reached
-    return reached == branch[-1].number and not forks.find_forks(branch)
 
 
 def _under_new_writer(listing: Listing, fork: Fork, branch: Sequence[Manifest], *, only_losers: bool) -> list[DataFrame]:

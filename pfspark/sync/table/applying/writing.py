@@ -10,6 +10,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Mapping
 
+from pfspark.storage import new_locations
 from pfspark.sync.control.options import Reports
 from pfspark.sync.store import Store
 from pfspark.sync.table.applying.advice import advise_column_mapping, advise_omission
@@ -176,6 +177,15 @@ def _has_only_new_layout(table: TableView, state: State) -> bool:
     if any(each.changes_rows for each in commits) or (may_have_retyped and table.padded_columns != state.padded_columns):
         return False
     return table.schema == state.table_schema  # a user may have added a column, which the next pass must announce
+
+
+def prepare_creation(plan: Plan) -> None:
+    """Give a missing table its directory, and warn if it will need column mapping."""
+    request = plan.observed.request
+    if request.name.path and not request.inherits_access:
+        new_locations.create_directory(request.store.tables.spark, request.name.path)
+    if schema_changes.needs_column_mapping(plan.columns.schema):
+        advise_column_mapping(request.name, plan.observed.listing.layout or Layout())
 
 
 def _prepare_table(plan: Plan, *, has_writes: bool) -> TableView | None:

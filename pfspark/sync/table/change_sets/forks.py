@@ -1,18 +1,17 @@
-"""Find the writers that have used a number twice, because their lake has returned to a backup or a snapshot.
+"""The change sets of a writer that has used a number twice, because its lake has returned to a backup or a snapshot.
 
 A restored site that cannot read its peers does not know that it has sent more since. Its next change set then follows the same
 one as an earlier change set does, and the writer's history *forks* into two *branches*. Each change set lists the `Link` of the
 passes that it covers, so a fork shows as two change sets that disagree about the passes in one range of numbers.
 
-No table applies a branch while a fork is visible. `applying.withdrawal` ends it.
+`change_sets.in_order` finds a fork, and no table applies a branch while that is visible. `applying.withdrawal` ends it.
 """
 
 from __future__ import annotations
 
 import secrets
-from collections import defaultdict
-from collections.abc import Iterable, Sequence
-from itertools import combinations, takewhile
+from collections.abc import Sequence
+from itertools import takewhile
 from typing import NamedTuple
 
 from pfspark.sync.table.change_sets.manifests import Link, Manifest
@@ -48,37 +47,6 @@ class Fork(NamedTuple):
 def new_token() -> str:
     """Return the token of a new `Link`."""
     return secrets.token_hex(5)
-
-
-def find_forks(manifests: Iterable[Manifest]) -> list[Fork]:
-    """Return a fork for each writer whose change sets disagree."""
-    by_writer, forks = defaultdict[str, list[Manifest]](list), []
-    for each in manifests:
-        by_writer[each.writer].append(each)
-    for writer, sets in sorted(by_writer.items()):
-        pairs = [each for each in combinations((one for one in sets if one.chain), 2) if _disagree(*each)]
-        if pairs:
-            shared = [number for each in pairs for number in _shared_numbers(*each)]
-            number = max(shared) if shared else min(one.previous for each in pairs for one in each)
-            forks.append(Fork(writer, number, [each for each in sets if each.number > number]))
-    return forks
-
-
-def _disagree(first: Manifest, second: Manifest) -> bool:
-    """Return whether two chains have other passes in the range that both cover."""
-    low, high = max(first.chain[0].number, second.chain[0].number), min(first.number, second.number)
-    if low > high:
-        return False
-    covered = {each.number for each in (*first.chain, *second.chain) if low <= each.number <= high}
-    return covered != _shared_numbers(first, second)
-
-
-def _shared_numbers(first: Manifest, second: Manifest) -> set[int]:
-    """Return the numbers of the passes that two chains have in common. An unknown token equals any."""
-    tokens = dict(second.chain)
-    return {
-        number for number, token in first.chain if number in tokens and (token == tokens[number] or "" in (token, tokens[number]))
-    }
 
 
 def joined_chain(manifests: Sequence[Manifest]) -> tuple[Link, ...]:

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import re
 from collections import defaultdict
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import timedelta
 from functools import reduce
@@ -38,7 +38,7 @@ from pfspark.spark.graph.dag import rule
 from pfspark.spark.graph.pushdown import any_of
 from pfspark.sync.records import digest
 from pfspark.sync.table.change_sets import generations
-from pfspark.sync.table.change_sets.forks import Fork, find_forks
+from pfspark.sync.table.change_sets.forks import Fork
 from pfspark.sync.table.change_sets.generations import Generation
 from pfspark.sync.table.change_sets.manifests import HeldDeletions, Manifest, describe_key
 from pfspark.sync.table.delta.layouts import Layout
@@ -143,6 +143,15 @@ class Listing:
     def is_forked(self, manifest: Manifest) -> bool:
         """Return whether a change set goes beyond a fork, so that it may be neither applied nor rewritten."""
         return any(manifest in each.sets for each in self.all_forks)
+
+    def is_whole(self, branch: Sequence[Manifest], *, after: int) -> bool:
+        """Return whether the change sets of a branch agree, and lead from the number `after` to its end without a gap."""
+        last = branch[-1]
+        cursor = Relation.of([{"folder": self.folder.id, "writer": last.writer, "cursor": after}], change_sets.CURSORS)
+        rows = self.lookup.evaluator.records(
+            change_sets.in_order(self.batches_of(branch).node, cursors=cursor.node), ["manifest"]
+        )
+        return any(row["is_reached"] and Manifest.model_validate_json(row["manifest"]).number == last.number for row in rows)
 
     def withdrawn_from(self, cursors: Mapping[str, int]) -> dict[str, int]:
         """Return the writers whose withdrawn versions a table with these cursors may have, each with its last sound number."""
@@ -280,19 +289,6 @@ def _withdrawn_above(manifest: Manifest, cursors: Mapping[str, int]) -> list[int
     return [above for above, end in manifest.withdrawn if above < cursors.get(manifest.writer, START) < end]
 
 
-def _without_branches(sets: Sequence[ChangeSet], forks: Sequence[Fork], cursors: Mapping[str, int]) -> Iterator[ChangeSet]:
-    """Yield the change sets, of which those beyond a fork are neither linked nor ready.
-
-    A cursor on a withdrawn branch says nothing about the other one, so no change set is ready until all of that has arrived.
-    """
-    doubted = {each.manifest.writer for each in sets if not each.is_linked and _withdrawn_above(each.manifest, cursors)}
-    for each in sets:
-        if any(each.manifest in fork.sets for fork in forks):
-            yield each._replace(is_linked=False, is_ready=False)
-        else:
-            yield each._replace(is_ready=False) if each.manifest.writer in doubted else each
-
-
 def latest_announcement(manifests: Iterable[Manifest]) -> Manifest | None:
     """Return the change set whose layout counts, or None if none has a layout.
 
@@ -370,16 +366,17 @@ class Contents:
                 "Another site has sent rows that cannot be read here. Upgrade pfspark and Spark at this site. Nothing was "
                 "changed."
             ) from error
-        sets, summaries = [], {}
+        sets, summaries, forked = [], {}, defaultdict[tuple[str, int], list[Manifest]](list)
         for manifest, row in zip(manifests, rows, strict=True):
             sets.append(ChangeSet(manifest, row["is_complete"], row["is_linked"], row["is_ready"]))
+            if row["fork"] is not None:
+                forked[manifest.writer, row["fork"]].append(manifest)
             if manifest.id in position.summaries and not row["is_complete"]:  # its summary is outdated
                 return list_change_sets(self.lookup, replace(position, summaries={}))
             if summary := tuple(row["summary"].values()) if row["summary"] else position.summaries.get(manifest.id):
                 summaries[manifest.id] = summary
         sets.sort(key=lambda each: (each.manifest.commit.micros, each.manifest.number, each.manifest.id))
-        forks = find_forks(manifests)
-        sets = [*_without_branches(sets, forks, position.cursors)]
+        forks = [Fork(writer, number, beyond) for (writer, number), beyond in sorted(forked.items())]
         # If a restored site has withdrawn some changes, their numbers stand for others now, which the shortcuts may hide.
         is_waiting = any(each.is_complete and not each.is_ready and each.manifest.follows(position.cursors) for each in sets)
         if is_waiting and (position.settled or position.summaries):

@@ -51,16 +51,11 @@ def next_pass(observed: Observation) -> Plan:
     successors = listing.still_arriving(item for each in listing.complete for item in (each.superseded_by or {}).items())
     if listing.forks or not (listing.has_all_versions(successors) or listing.stores_with_lost_changes()):
         raise _not_verifiable(request, "some of the replicated rows are still on their way")
-    options = replace(request.options, direction="receive", delete=True)  # a pass that sends would first repeat any lost versions
-    receiving = with_state(
-        replace(observed, request=replace(request, options=options, is_full=False)),
-        state.revisiting_waiting_keys(),
-    )
+    attempt = replace(observed.attempt, is_full=False).taking_all()  # a pass that sends would first repeat any lost versions
+    receiving = with_state(replace(observed, attempt=attempt), state.revisiting_waiting_keys())
     if (classified := classify(receiving)).situation is not Situation.ROUTINE:
         raise _not_verifiable(request, "the lake must first recover what it knew about it")
-    plan = make_plan(
-        replace(receiving, request=replace(receiving.request, options=replace(options, direction="both"))), classified
-    )
+    plan = make_plan(replace(receiving, attempt=attempt.going("both")), classified)
     # Nothing is written, so the ALTER statements that a write would need first do not matter.
     return replace(plan, columns=replace(plan.columns, prerequisites=()))
 

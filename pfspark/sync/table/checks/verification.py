@@ -96,7 +96,7 @@ def verify(observed: Observation) -> Verification:
             if isinstance(error, NotVerifiableError) and not observed.records.is_outdated():
                 raise
         with request.store.new_pass():
-            observed = observe(request, request.store.current())
+            observed = observe(observed.attempt, request.store.current())
     return _verify_once(observed)
 
 
@@ -118,7 +118,7 @@ def _verify_once(observed: Observation) -> Verification:
     unexplained = evaluator.run(
         row_checks.unexplained_differences(
             comparison.differing_rows(buckets).node,
-            pending=pending_changes(plan, observed.request.options),
+            pending=pending_changes(plan, observed.options),
             edited=None if (edited := _edited_rows(table, comparison, buckets)) is None else edited.node,
             has_key=has_key,
         )

@@ -7,5 +7,5 @@
 5. `values` supplies the rows to send and to write.
 
 `comparison` and `replacement` compare a table as a whole with the replicated rows. `replacement`, `first_pass` and
-`doubled_rows` find what needs an approval, and `reviews` holds it. Nothing else here writes.
+`doubled_rows` find what needs an approval, and `reviews` applies any verdict. Nothing here writes.
 """

@@ -216,7 +216,7 @@ def _doubt_about_feed(decisions: Decisions) -> str | None:
 
 def _initial_mode(plan: Plan, inputs: Inputs) -> Mode:
     """Translate the user's options into what the pass may send and write, before any limit on deletions narrows that."""
-    options = plan.observed.request.options
+    options = plan.observed.options
     allowed = Allowed.ROWS_AND_DELETIONS if options.delete and not options.reset else Allowed.ROWS
     return Mode(
         situation=plan.situation,

@@ -29,8 +29,7 @@ from pfspark.sync.table.comparing.decisions import Decisions, decide
 from pfspark.sync.table.comparing.lost_rows import NO_KEYS, Damage, deleted_since
 from pfspark.sync.table.comparing.overwritten_rows import written_by
 from pfspark.sync.table.life import Loss, verdicts
-from pfspark.sync.table.life.observation import Rebuild
-from pfspark.sync.table.request import Request
+from pfspark.sync.table.life.observation import Observation, Rebuild
 from pfspark.sync.table.state.pass_state import State, UnsentRebuild
 
 _INSEPARABLE = (
@@ -94,15 +93,16 @@ class Held:
     has_lost_rows: bool = False
 
 
-def require_valid_keys(decisions: Decisions, request: Request, former: State | None) -> None:
+def require_valid_keys(decisions: Decisions, observed: Observation) -> None:
     """Raise RefusedError if a user's reseed would leave out too many rows, because their key is null or not unique.
 
-    Too many is more than the deletion limit and half of the table. If the key differs from that of the `former` state, which is
-    the last checkpoint before the reseed, one row is too many.
+    Too many is more than the deletion limit and half of the table. If the key differs from the one before the reseed, one
+    row is too many.
     """
+    request, former = observed.request, observed.former_state
     loss = Loss(decisions.totals.invalid_rows, decisions.implied_rows)
     is_wrong_key = loss.rows and former and former.key != decisions.subject.key  # a new key must identify every row
-    if request.options.reseed and (is_wrong_key or loss.exceeds(request.options.limit)):
+    if observed.options.reseed and (is_wrong_key or loss.exceeds(observed.options.limit)):
         raise RefusedError(
             f"Table {request.name.shown} was not reseeded, because the key ({', '.join(decisions.subject.key)}) of "
             f"{loss.rows:,} of its {counted(loss.before, 'row')} is null or not unique, so the other sites would lose them. "

@@ -206,7 +206,7 @@ def _takes_equal_rows_for_new(plan: Plan) -> bool:
     observed, table, state = plan.observed, plan.observed.table, plan.observed.state
     if not (table and state and plan.situation is Situation.ROUTINE and observed.shows_all_edits):
         return False
-    if observed.request.options.delete or state.has_hold(Wait.SEND):
+    if observed.options.delete or state.has_hold(Wait.SEND):
         return False
     return not (state.unsent_rebuild or any(map(table.is_overwritten_by, observed.user_commits)))
 

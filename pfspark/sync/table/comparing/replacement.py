@@ -184,7 +184,7 @@ def _replacing_store(observed: Observation) -> str:
 
 def _is_merged_copy(observed: Observation) -> bool:
     """Return whether the table is only a copy from a superseded folder, whose writers have all sent rows to this one."""
-    copied = observed.request.unedited_copy
+    copied = observed.attempt.unedited_copy
     return (
         copied is not None and is_unedited_copy(observed) and copied.stores <= {each.store for each in observed.listing.complete}
     )

@@ -40,10 +40,15 @@ class Write(Enum):
 
 
 class Review(NamedTuple):
-    """Why a `write` does not go ahead: it waits for a verdict, as the notice `hold` says, or else it is rejected."""
+    """Why a `write` does not go ahead: it waits for a verdict, as the notice `hold` says, or else it is rejected.
+
+    `entries` are those that must still be listed as held, and `subject` describes them.
+    """
 
     write: Write
     hold: Notice | None
+    entries: Relation | None = None
+    subject: str = ""
 
 
 def write_to_review(plan: Plan) -> Write | None:
@@ -65,29 +70,27 @@ def standing_review(plan: Plan, holds: Holds) -> Review | None:
     if (write := write_to_review(plan)) is None or holds.request:
         return None
     held = write.among(holds).current.get(write.direction)
-    if held is None or held.basis != _basis(plan.observed):
+    if held is None or held.basis != basis_of(plan.observed):
         return None
     return Review(write, _notice(plan.observed, write, held.subject, held.count))
 
 
 def review(observed: Observation, write: Write, entries: Relation, subject: str, holds: Holds) -> Review | None:
-    """Return None if a write has no `entries` to approve, or all are approved. Otherwise hold them, unless all are rejected.
+    """Return None if a write has no `entries` to approve, or all are approved. Otherwise it is held or rejected.
 
     `subject` is a phrase that describes them. A rejection that this pass cannot carry out stays pending.
     """
-    can_reject, holds = _can_reject(observed, write, holds), write.among(holds)
-    verdict = verdicts.on_all(observed.lookup.evaluator, entries, holds)
+    verdict = verdicts.on_all(observed.lookup.evaluator, entries, write.among(holds))
     if entries.is_empty or verdict is Command.APPROVE:
         return None
-    if verdict is Command.REJECT and can_reject:
+    if verdict is Command.REJECT and _can_reject(observed, write, holds):
         return Review(write, None)
-    holds.replace(entries, basis=_basis(observed), subject=subject, effects=write.value)
-    return Review(write, _notice(observed, write, subject, entries.estimated_rows))
+    return Review(write, _notice(observed, write, subject, entries.estimated_rows), entries, subject)
 
 
 def _can_reject(observed: Observation, write: Write, holds: Holds) -> bool:
     """Return whether a pass may carry out a rejection. One that replaces the other sites' tables sends all of this one."""
-    options = observed.request.options
+    options = observed.options
     if write is Write.UPDATES:  # it must not send the deletions that are held or postponed here
         return options.sends and options.delete and not (Wait.SEND in holds.current or observed.is_repaired)
     return options.sends or write is Write.FIRST_PASS
@@ -106,7 +109,7 @@ def _notice(observed: Observation, write: Write, subject: str, entries: int) -> 
     return Notice(cause, ". ".join([write.value, *repairs, commands.decide()]), entries, Kind.HOLD)
 
 
-def _basis(observed: Observation) -> str:
+def basis_of(observed: Observation) -> str:
     """Return a digest of the table's version and the folder's contents. A review stays valid while it is unchanged."""
     table = observed.written_table
     return digest(table and (table.detail.id, table.commit.version), observed.listing.digest)

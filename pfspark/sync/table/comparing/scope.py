@@ -52,7 +52,7 @@ def choose_keys(plan: Plan) -> Scope:
     if not plan.columns.key:
         return _scope_without_key(plan)
     changed = _changed_keys(plan)
-    if changed is None or plan.observed.request.is_full or plan.situation.is_recovery:
+    if changed is None or plan.observed.attempt.is_full or plan.situation.is_recovery:
         return Scope(changed or _NO_KEYS, is_full=True)
     if not plan.observed.tally.has_waiting_keys:
         return Scope(changed, is_full=False)
@@ -76,7 +76,7 @@ def _scope_without_key(plan: Plan) -> Scope:
 def _shows_changed_rows(plan: Plan) -> bool:
     """Return whether the new commits of a table without a key have all the rows that the pass must compare."""
     observed = plan.observed
-    if plan.situation is not Situation.ROUTINE or not observed.shows_all_edits or observed.request.is_full:
+    if plan.situation is not Situation.ROUTINE or not observed.shows_all_edits or observed.attempt.is_full:
         return False
     if observed.state and observed.state.unsent_rebuild:  # an appended row may be one that the rebuild has removed
         return False

@@ -46,14 +46,14 @@ def _hold(ruling: Ruling, supervisor: Supervisor, subject: str, effects: str) ->
     observed, holds = ruling.observed, supervisor.holds
     # A hold's `basis` is a digest of the data for which it was made. `holds.request` is a verdict that is still pending.
     recorded = [(each.basis, each.subject) for each in holds.current.values()]
-    if not observed.request.options.dry_run and (holds.request or recorded != [(ruling.basis, subject)]):
+    if not observed.options.dry_run and (holds.request or recorded != [(ruling.basis, subject)]):
         supervisor.renew()
         holds.replace(verdicts.entry_of_table(observed), basis=ruling.basis, subject=subject, effects=effects)
 
 
 def _announce_drop(ruling: Ruling, supervisor: Supervisor) -> None:
     """Tell the other sites about an approved drop, and end the table's replication here. A dry run reports it as held."""
-    if ruling.observed.request.options.dry_run:
+    if ruling.observed.options.dry_run:
         return _hold_drop(ruling, supervisor)
     supervisor.renew()
     drop = drops.announce_drop(ruling.observed)
@@ -71,18 +71,18 @@ def _retire(ruling: Ruling, supervisor: Supervisor) -> None:
     observed, log = ruling.observed, supervisor.log
     request, state, drop = observed.request, observed.state, observed.listing.generation
     assert drop is not None
-    if ruling.facts.is_successor and not request.options.is_repair:
+    if ruling.facts.is_successor and not observed.options.is_repair:
         return  # a call that sends will start its replication
-    if state and not (state.is_retired or ruling.facts.is_successor or request.options.dry_run):
+    if state and not (state.is_retired or ruling.facts.is_successor or observed.options.dry_run):
         supervisor.renew()
         drops.retire(observed, drop)
     notice = Notice(
         f"site {generations.store_of(drop.founder)} has dropped the table, so it is no longer replicated",
         f"It is unchanged, and can be dropped here. To replicate it again, {request.commands.reseed()}",
-        kind=Kind.ROWS if request.options.is_repair else Kind.RETIREMENT,
+        kind=Kind.ROWS if observed.options.is_repair else Kind.RETIREMENT,
     )
     log.report(notice)
-    if request.options.is_repair:
+    if observed.options.is_repair:
         return
     if observed.table is None:
         log.is_gone = True
@@ -109,7 +109,7 @@ def _wait(ruling: Ruling, supervisor: Supervisor) -> None:
 def _yield(ruling: Ruling, supervisor: Supervisor) -> None:
     """Withdraw this site's rejected rebuild, so that another site's replaces the table. The verdict stays pending."""
     observed = ruling.observed
-    if not observed.request.options.dry_run:
+    if not observed.options.dry_run:
         supervisor.renew()
         supervisor.log.has_edits |= rivals.withdraw_overwrite(observed)
     notice = Notice(
@@ -145,8 +145,8 @@ def _refuse(ruling: Ruling, supervisor: Supervisor) -> None:
 def _remember_rebuild(ruling: Ruling, supervisor: Supervisor) -> None:
     """Store a rebuild that the pass leaves unsent, because the table's log may lose its commit before another pass sends it."""
     observed, rebuild = ruling.observed, ruling.finding.rebuild
-    state, request = observed.state, observed.request
-    if not (state and rebuild) or state.is_retired or request.options.dry_run:
+    state = observed.state
+    if not (state and rebuild) or state.is_retired or observed.options.dry_run:
         return
     # Only a stored state may be stored again. The ruling can have derived another.
     if state in observed.records.states and (state.unsent_rebuild is None or state.unsent_rebuild.version != rebuild.version):
@@ -154,16 +154,13 @@ def _remember_rebuild(ruling: Ruling, supervisor: Supervisor) -> None:
         observed.records.append(state.with_unsent(rebuild))
 
 
-def intervene(ruling: Ruling, supervisor: Supervisor) -> bool:
-    """Carry out the action of a ruling if it exchanges no rows, and return whether it was such an action."""
-    if ruling.action not in _INTERVENTIONS:
-        return False
+def intervene(ruling: Ruling, supervisor: Supervisor) -> None:
+    """Carry out a ruling that has one of the `ACTIONS`."""
     _remember_rebuild(ruling, supervisor)
-    _INTERVENTIONS[ruling.action](ruling, supervisor)
-    return True
+    ACTIONS[ruling.action](ruling, supervisor)
 
 
-_INTERVENTIONS: Mapping[Action, Callable[[Ruling, Supervisor], None]] = {
+ACTIONS: Mapping[Action, Callable[[Ruling, Supervisor], None]] = {
     Action.HOLD_DROP: _hold_drop,
     Action.HOLD_REBUILD: _hold_rebuild,
     Action.ANNOUNCE_DROP: _announce_drop,

@@ -94,7 +94,7 @@ def _replicated_key(observed: Observation) -> tuple[str, ...] | None:
 def _former_key(observed: Observation) -> tuple[str, ...] | None:
     """Return the key that the table had before a reseed, or None if it is new, or only has the name of a dropped one."""
     table, state, listing = observed.table, observed.state, observed.listing
-    is_revived = table and state and table.detail.id == state.table_id and observed.request.options.reseed
+    is_revived = table and state and table.detail.id == state.table_id and observed.options.reseed
     if listing.generation and listing.generation.is_dropped and not is_revived:
         return None
     return state.key if state else next((each.manifest.key for each in reversed(listing.sets)), None)

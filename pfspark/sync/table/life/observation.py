@@ -9,6 +9,8 @@ from pfspark.query.lookup import Lookup
 from pfspark.rules.change_sets import START
 from pfspark.spark.execution.evaluator import Evaluator
 from pfspark.spark.runtime.requirements import settings_for_table, validate_session
+from pfspark.sync.control.options import Options
+from pfspark.sync.table.attempt import Attempt
 from pfspark.sync.table.change_sets.listing import Folder, Listing, Position, list_change_sets, open_folder
 from pfspark.sync.table.change_sets.manifests import HeldDeletions
 from pfspark.sync.table.delta.history import History, LoggedCommit, Match
@@ -74,7 +76,7 @@ class Observation:
         new_key: The key of the generation that the pass starts, if it does.
     """
 
-    request: Request
+    attempt: Attempt
     lookup: Lookup
     table: TableView | None
     records: Records
@@ -86,6 +88,16 @@ class Observation:
     former_layout: Layout | None = None
     rebuild: Rebuild | None = None
     new_key: tuple[str, ...] | None = None
+
+    @property
+    def request(self) -> Request:
+        """What the call may do with the table."""
+        return self.attempt.request
+
+    @property
+    def options(self) -> Options:
+        """What this attempt may do."""
+        return self.attempt.options
 
     @property
     def incarnation(self) -> int:
@@ -181,30 +193,30 @@ class Observation:
         return not has_retyped or state.padded_columns == table.padded_columns  # a CHAR column pads its values when they are read
 
 
-def observe(request: Request, lookup: Lookup) -> Observation:
+def observe(attempt: Attempt, lookup: Lookup) -> Observation:
     """Read the table's log, the sync's last state and the list of the folder's change sets, without reading any rows.
 
     `lookup` is a recent view of the lake. If it lacks change sets that the state includes, it may be outdated, so the folder is
     listed again from the current one. Raise RefusedError if the store cannot synchronize the folder.
     """
-    store = request.store
-    records = read_records(store.tables, Evaluator(store.tables.session, store.runner.materializer), request.pair)
-    table, progress = observe_table(request, records)
-    listing = _list_folder(request, lookup, progress.state)
+    store = attempt.request.store
+    records = read_records(store.tables, Evaluator(store.tables.session, store.runner.materializer), attempt.request.pair)
+    table, progress = observe_table(attempt, records)
+    listing = _list_folder(attempt, lookup, progress.state)
     if is_behind(listing, progress.state):
         with store.new_pass():
-            listing = _list_folder(request, store.current(), progress.state)
-    return Observation(request, listing.lookup, table, records, progress, listing)
+            listing = _list_folder(attempt, store.current(), progress.state)
+    return Observation(attempt, listing.lookup, table, records, progress, listing)
 
 
-def _list_folder(request: Request, lookup: Lookup, state: State | None) -> Listing:
+def _list_folder(attempt: Attempt, lookup: Lookup, state: State | None) -> Listing:
     """List the change sets in the table's folder, starting from the position that `state` has reached.
 
     The listing is in the generation of the state if the folder shows no later one.
     """
-    store = request.store
+    store = attempt.request.store
     folder = open_folder(lookup, store.org, store.name, store.root, store.root_path)
-    return list_change_sets(lookup, position_of(request, state, folder)).at_least(state.generation if state else None)
+    return list_change_sets(lookup, position_of(attempt, state, folder)).at_least(state.generation if state else None)
 
 
 def is_behind(listing: Listing, state: State | None) -> bool:
@@ -219,16 +231,16 @@ def is_behind(listing: Listing, state: State | None) -> bool:
     return any(last.get(writer, START) < cursor for writer, cursor in state.cursors.items())
 
 
-def observe_table(request: Request, records: Records, history: History | None = None) -> tuple[TableView | None, Progress]:
+def observe_table(attempt: Attempt, records: Records, history: History | None = None) -> tuple[TableView | None, Progress]:
     """Open the user's table, and find out from its history whether the last pass has completed its write.
 
     Return the table, or None if it does not exist, and the progress, which has the state from which this pass starts. The history
     is loaded back to that state, or for `SEARCHED_COMMITS` commits if there is none. Its latest commits are read unless the
     caller passes them as `history`.
     """
-    spark = request.store.tables.spark
+    spark, name = attempt.request.store.tables.spark, attempt.request.name
     try:
-        table = TableView.find(spark, request.name, records.states[0].known_table if records.states else None, history)
+        table = TableView.find(spark, name, records.states[0].known_table if records.states else None, history)
     except NotDeltaError:
         if not records.states:
             raise
@@ -238,21 +250,21 @@ def observe_table(request: Request, records: Records, history: History | None = 
     for state in records.unsettled_states:
         table = table and _with_history_since(table, state)
     progress = _find_progress(records, table)
-    if request.options.reset:
+    if attempt.options.reset:
         progress = replace(progress, state=None)
     if table and progress.state is None:
         table = table.with_history_from(table.commit.version - SEARCHED_COMMITS)
     return table, progress
 
 
-def position_of(request: Request, state: State | None, folder: Folder) -> Position:
+def position_of(attempt: Attempt, state: State | None, folder: Folder) -> Position:
     """Return where to start listing a folder, so that the changes which earlier passes have finished with are skipped.
 
     Without a state, everything is listed. A pass that compares all rows keeps the cursors, but reads those changes again.
     """
     if state is None:
         return Position(folder)
-    return Position(folder, state.cursors) if request.is_full else state.position_in(folder)
+    return Position(folder, state.cursors) if attempt.is_full else state.position_in(folder)
 
 
 def _with_history_since(table: TableView, state: State) -> TableView:

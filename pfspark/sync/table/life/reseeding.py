@@ -107,7 +107,7 @@ def in_extending_generation(observed: Observation) -> Observation | None:
     if there is no such generation, its rows have not all arrived, the table has unsent edits or was dropped, or the call does not
     receive deletions.
     """
-    state, generation, options = observed.state, observed.listing.generation, observed.request.options
+    state, generation, options = observed.state, observed.listing.generation, observed.options
     if not (state and generation and generation.extends(state.generation, state.cursors) and observed.listing.is_seeded):
         return None
     if has_unsent_edits(observed) or follows_drop(state, generation) or not (options.receives and options.delete):
@@ -128,7 +128,7 @@ def is_outdated(observed: Observation) -> bool:
     outdated, unless it is an unedited copy of a superseded folder.
     """
     request, table, listing, state = observed.request, observed.table, observed.listing, observed.state
-    if table is None or request.options.reset or (state and state.generation == listing.generation):
+    if table is None or observed.options.reset or (state and state.generation == listing.generation):
         return False
     if table.is_unwritten and state is None:
         return False
@@ -149,7 +149,7 @@ def is_unedited_copy(observed: Observation) -> bool:
 
     Such a table is replaced instead of merged, because the sites that wrote its rows send them to the new folder.
     """
-    copied, table = observed.request.unedited_copy, observed.written_table
+    copied, table = observed.attempt.unedited_copy, observed.written_table
     return bool(copied and table and table.commit == copied.commit)
 
 
@@ -185,8 +185,7 @@ def enter_generation(observed: Observation, action: Action) -> Observation:
     Raises:
         UsageError: If the table to reseed from does not exist, or lacks a key on which the call insists.
     """
-    request, state = observed.request, observed.state
-    observed = replace(observed, action=action)
+    observed, state = replace(observed, action=action), observed.state
     if action in (Action.RESEED, Action.SEND_DIFFERENCE):
         return _start_generation(observed)
     if action is Action.SYNCHRONIZE and (state is None or state.generation == observed.listing.generation):
@@ -194,9 +193,8 @@ def enter_generation(observed: Observation, action: Action) -> Observation:
     forgotten = replace(with_state(observed, None), former_state=state)
     if action is Action.SYNCHRONIZE:
         return forgotten
-    if action is not Action.REPLACE:  # these send nothing, and need no permission to remove rows
-        request = replace(request, options=replace(request.options, direction="receive", delete=True))
-    return replace(forgotten, request=request, table=None, outdated_table=observed.table, rebuild=None)
+    attempt = observed.attempt if action is Action.REPLACE else observed.attempt.taking_all()
+    return replace(forgotten, attempt=attempt, table=None, outdated_table=observed.table, rebuild=None)
 
 
 def _start_generation(observed: Observation) -> Observation:
@@ -210,7 +208,7 @@ def _start_generation(observed: Observation) -> Observation:
         raise UsageError(
             f"Table {observed.request.name.shown} does not exist. Nothing was changed. Create it with the rows to send."
         )
-    if state and observed.is_repaired and observed.request.options.reseed:
+    if state and observed.is_repaired and observed.options.reseed:
         commands = observed.request.commands
         raise RefusedError(
             f"Table {observed.request.name.shown} was not reseeded, because it has lost rows that the other sites still have. "

@@ -124,7 +124,7 @@ def _was_rebuilt_without_records(observed: Observation) -> bool:
     The site has then sent rows before, but none from this table.
     """
     request, table, listing = observed.request, observed.table, observed.listing
-    if table is None or table.is_unwritten or observed.incarnation == 1 or request.options.reset:
+    if table is None or table.is_unwritten or observed.incarnation == 1 or observed.options.reset:
         return False
     has_sent_rows = any(each.manifest.has_had_versions and each.manifest.store == request.store.name for each in listing.sets)
     # A manifest describes the changes sent in one pass. Its `source` identifies the sending table, including its Delta ID.
@@ -154,9 +154,9 @@ def _known_facts(observed: Observation, finding: Finding, holds: Holds | None) -
         change=change,
         folder=folder,
         rivalry=rivalry,
-        command=_command(request.options),
+        command=_command(observed.options),
         verdict=verdicts.on_table(observed, holds) if holds else None,
-        sends=request.options.allowed_to_send,
+        sends=observed.options.allowed_to_send,
         never_deletes=not sends_deletions,
         has_key=bool(state and state.key),
         is_redefined=_is_redefined(observed, finding),
@@ -224,7 +224,7 @@ def _copies_accept_edits(observed: Observation) -> bool:
 def _basis(observed: Observation) -> str:
     """Return a digest of all that a count or a comparison depends on: the versions of both sides, the limit and the key."""
     table, request = observed.table, observed.request
-    return digest(table and (table.detail.id, table.commit.version), observed.listing.digest, request.options.limit, request.key)
+    return digest(table and (table.detail.id, table.commit.version), observed.listing.digest, observed.options.limit, request.key)
 
 
 def _with_loss(facts: Facts, observed: Observation) -> tuple[Facts, str]:
@@ -246,5 +246,5 @@ def _with_loss(facts: Facts, observed: Observation) -> tuple[Facts, str]:
     description = f"a rebuild that has lost {loss.rows:,} of {counted(loss.before, 'row')}"
     if rows > valid:
         description += f", because the key ({', '.join(key or ())}) of {counted(rows - valid, 'row')} is null or not unique"
-    loses_too_much = loss.exceeds(observed.request.options.limit) or (observed.is_repaired and loss.rows > 0)
+    loses_too_much = loss.exceeds(observed.options.limit) or (observed.is_repaired and loss.rows > 0)
     return replace(facts, loses_too_much=loses_too_much, has_invalid_keys=rows > valid), description

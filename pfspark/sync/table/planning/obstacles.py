@@ -28,7 +28,7 @@ def find_obstacle(observed: Observation, classified: Classification) -> Notice |
     Raises:
         UsageError: If the table does not exist and the pass cannot create it. A watching sync gets a RefusedError, and waits.
     """
-    request, options, commands = observed.request, observed.request.options, observed.request.commands
+    request, options, commands = observed.request, observed.options, observed.request.commands
     situation = classified.situation
     # The table has no checkpoint to continue from, so it needs all rows of the last reseed (`is_seeded`).
     is_joining = observed.state is None and situation is not Situation.FULL_COPY
@@ -74,7 +74,7 @@ def _lost_arrivals(observed: Observation, write: LoggedCommit | None) -> Notice 
 
 def is_caught_up(observed: Observation) -> bool:
     """Return whether this site has all changes that it can get from the others, or the user has passed --no-wait."""
-    return not (observed.request.options.wait and (observed.request.store.is_rolled_back() or _lag(observed)))
+    return not (observed.options.wait and (observed.request.store.is_rolled_back() or _lag(observed)))
 
 
 def _incomplete_folder(observed: Observation) -> Notice | None:
@@ -85,7 +85,7 @@ def _incomplete_folder(observed: Observation) -> Notice | None:
     listing, commands = observed.listing, observed.request.commands
     if not listing.complete:
         return Notice("it was not refilled, because no replicated rows have arrived", keep_replicating(commands))
-    if observed.request.options.wait and (not listing.has_all_versions(_latest_numbers(observed)) or _lag(observed)):
+    if observed.options.wait and (not listing.has_all_versions(_latest_numbers(observed)) or _lag(observed)):
         cause = "it was not refilled, because some of the replicated rows have not arrived"
         return Notice(cause, f"{keep_replicating(commands)}. To take only the rows that are here, {commands.retry('--no-wait')}")
     return None
@@ -109,7 +109,7 @@ def find_rollback(observed: Observation, versions: int) -> Notice | None:
     A lake that was restored from a backup lacks changes that its peers already know, and must recover these before it sends new
     ones. Return None if there is nothing to send, no rollback, or the user has passed --no-wait.
     """
-    store, options = observed.request.store, observed.request.options
+    store, options = observed.request.store, observed.options
     if versions and options.wait and store.is_rolled_back():
         predicate = "waits, because the lake was rolled back, and has not recovered yet"
         return _waiting_notice(predicate, observed.request.commands, versions)

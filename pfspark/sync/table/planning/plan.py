@@ -94,12 +94,12 @@ class Plan:
     @property
     def may_write(self) -> bool:
         """Whether the pass may write the table: the options allow it, and no schema change must first be made by a user."""
-        return self.observed.request.options.receives and not self.columns.prerequisites
+        return self.observed.options.receives and not self.columns.prerequisites
 
     @property
     def only_appends(self) -> bool:
         """Whether the pass only appends new rows and postpones updates and deletions, because other writers abort each MERGE."""
-        return self.observed.request.only_appends
+        return self.observed.attempt.only_appends
 
     @property
     def reads_others(self) -> bool:
@@ -134,7 +134,7 @@ class Plan:
         It must if it may send at all, and has new columns to announce, lost versions to send again or a generation to start.
         """
         has_news = self.columns.are_new_to_folder or self.situation is Situation.RESEND or self.starts_generation
-        return self.observed.request.options.sends and has_news
+        return self.observed.options.sends and has_news
 
     @property
     def starts_generation(self) -> bool:
@@ -178,7 +178,7 @@ class Plan:
             return None
         has_announced = any(each.layout for each in self.writer.change_sets)
         if not has_announced and (self.starts_generation or len(observed.listing.sets) == len(self.writer.change_sets)):
-            return observed.table.layout() if observed.request.options.sends else None
+            return observed.table.layout() if observed.options.sends else None
         announced = layout_source.last_own_announcement(observed, self.writer)
         if not (announced and (self.situation.is_recovery or layout_source.may_have_unsent_layout(observed))):
             return None
@@ -187,7 +187,7 @@ class Plan:
     @property
     def new_layout(self) -> Layout | None:
         """The layout that this pass sends to the other sites, or None if none is due."""
-        return self.unsent_layout if self.observed.request.options.sends else None
+        return self.unsent_layout if self.observed.options.sends else None
 
     @cached_property
     def layout_to_follow(self) -> Layout | None:
@@ -216,7 +216,7 @@ class Plan:
     @property
     def obsolete_sets(self) -> list[Manifest]:
         """The change sets that a reseed has superseded, and that this pass deletes from the folder. Empty unless it may send."""
-        return rewriting.obsolete_sets(self.observed.listing, self.writer.label) if self.observed.request.options.sends else []
+        return rewriting.obsolete_sets(self.observed.listing, self.writer.label) if self.observed.options.sends else []
 
     @property
     def options_digest(self) -> str:
@@ -224,7 +224,7 @@ class Plan:
 
         If it differs from that of the last pass, the waiting keys are looked at again.
         """
-        options, table = self.observed.request.options, self.observed.table
+        options, table = self.observed.options, self.observed.table
         only_inserts = self.only_appends or bool(table and table.is_append_only)
         return digest(options.sends, self.may_write, options.delete, options.max_delete, options.reset, only_inserts)
 
@@ -247,11 +247,11 @@ def has_work(plan: Plan, holds: Holds) -> bool:
     been replaced in the folder.
     """
     observed, state = plan.observed, plan.observed.state
-    if not (observed.listing.complete or (observed.request.options.sends and observed.table)):
+    if not (observed.listing.complete or (observed.options.sends and observed.table)):
         return False
     if plan.situation is Situation.REPLACEMENT:
         return plan.may_write
-    if state is None or plan.situation is not Situation.ROUTINE or observed.request.is_full or observed.progress.abandoned:
+    if state is None or plan.situation is not Situation.ROUTINE or observed.attempt.is_full or observed.progress.abandoned:
         return True
     # A state that is behind commits of other kinds would cost each later pass more statements.
     is_as_recorded = observed.table and state.commit and observed.table.history.has_exactly(state.commit)
@@ -275,7 +275,7 @@ def has_work(plan: Plan, holds: Holds) -> bool:
 def _is_layout_due(plan: Plan, state: State) -> bool:
     """Return whether an earlier pass has left a layout to announce or to follow. What the table has refused is not due again."""
     observed = plan.observed
-    may_announce = observed.request.options.sends and layout_source.last_own_announcement(observed, plan.writer)
+    may_announce = observed.options.sends and layout_source.last_own_announcement(observed, plan.writer)
     return bool((state.has_unsent_layout and may_announce) or (plan.layout_to_follow and not state.layout_notices))
 
 
@@ -285,7 +285,7 @@ def _is_announcement_stale(observed: Observation) -> bool:
     They keep reporting the last count that it has sent, even if the hold has since ended, as it does when the table is refilled
     with the replicated rows. Only a call that sends deletions can correct that count.
     """
-    options, state = observed.request.options, observed.state
+    options, state = observed.options, observed.state
     is_announced = observed.announced_deletions is not None and observed.announced_deletions.count > 0
     return is_announced and options.sends and options.delete and not (state and Wait.SEND in state.held)
 
@@ -302,7 +302,7 @@ def _combine_columns(observed: Observation, situation: Situation) -> Columns:
     schema = of_folder = listing.schema(listing.complete)
     if table:
         schema = refusals.combined_schema(request, of_folder, table, key, is_new=situation is Situation.FIRST)
-    if not (observed.written_table and request.options.receives):
+    if not (observed.written_table and observed.options.receives):
         return Columns(key, schema, are_new_to_folder=schema != of_folder)
     missing = [*columns.differences(table.schema, schema)] if table else []
     features = [*schema_changes.feature_prerequisites(observed.written_table, schema)]

@@ -76,9 +76,9 @@ def classify(observed: Observation) -> Classification:
         situation = Situation.FULL_COPY
     elif observed.outdated_table:
         situation = Situation.REPLACEMENT
-    elif observed.request.options.reset:
+    elif observed.options.reset:
         situation = Situation.RESET
-    elif observed.request.options.sends and writer.previous < writer.floor:
+    elif observed.options.sends and writer.previous < writer.floor:
         # The folder has lost some of the versions that this table has sent.
         situation = Situation.RESEND
     elif unrecorded_write or _are_records_outdated(observed, writer):
@@ -116,7 +116,7 @@ def _unrecorded_write(observed: Observation) -> LoggedCommit | None:
     a reset.
     """
     request = observed.request
-    commits = () if request.options.reset else observed.user_commits
+    commits = () if observed.options.reset else observed.user_commits
     return next((each for each in commits if request.is_own_marker(each.marker, observed.listing.generation)), None)
 
 
@@ -153,7 +153,7 @@ def _earlier_label(observed: Observation) -> str | None:
     if the last unrecorded change set came from a commit that the table does not have, as after its files were restored. A commit
     that has merely expired from the log is no obstacle.
     """
-    if observed.table is None or observed.request.options.reset:
+    if observed.table is None or observed.options.reset:
         return None
     listed = [each.manifest for each in observed.listing.sets if not observed.listing.is_forked(each.manifest)]
     if observed.state:

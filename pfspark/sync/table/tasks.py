@@ -1,0 +1,172 @@
+"""The tasks among which `deciding` chooses. They make all the changes of a pass, and report its results.
+
+Each takes the `Supervisor` last, and returns what must follow.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from enum import Enum, auto
+
+from pfspark.rules.row_decisions import Situation
+from pfspark.spark.data.relation import Relation
+from pfspark.sync.table.applying import altering, facts, removed_edits, reporting, unfit_parts, withdrawal, writing
+from pfspark.sync.table.applying.altered_rows import tally_with
+from pfspark.sync.table.applying.exchange import Exchange, carry_out
+from pfspark.sync.table.applying.next_state import next_state
+from pfspark.sync.table.applying.withdrawal import Withdrawal
+from pfspark.sync.table.comparing.reviews import Review, Write, basis_of
+from pfspark.sync.table.delta.constraints import Violation
+from pfspark.sync.table.delta.creation import create_empty
+from pfspark.sync.table.delta.layout_changes import LayoutChange
+from pfspark.sync.table.delta.layouts import Layout
+from pfspark.sync.table.life import interventions
+from pfspark.sync.table.life.identity import creator_after
+from pfspark.sync.table.life.observation import Observation
+from pfspark.sync.table.life.ruling import Ruling
+from pfspark.sync.table.notices import Notice
+from pfspark.sync.table.planning.plan import Plan
+from pfspark.sync.table.remedies import describe_table
+from pfspark.sync.table.state.pass_state import State
+from pfspark.sync.table.supervisor import Supervisor
+
+
+class Next(Enum):
+    """What follows an attempt."""
+
+    NOTHING = auto()
+    ANOTHER_ATTEMPT = auto()
+    """The task has only prepared the table, its records or its folder."""
+    FOLLOW_UP = auto()
+    """The write was not as intended. Another attempt looks at its result."""
+    AFTER_REJECTION = auto()
+    """An administrator has rejected the replacement of the table. Another attempt replaces those of the other sites instead."""
+    AFTER_REFUSED_REMOVAL = auto()
+    """The table keeps a part of its layout that its source has dropped. Another attempt writes the rows all the same."""
+    ONLY_SENDING = auto()
+    """The incoming changes are held. Another attempt sends the table's edits all the same."""
+
+
+Task = Callable[[Supervisor], Next]
+
+
+def report(notices: Sequence[Notice], supervisor: Supervisor) -> Next:
+    """End the pass without a change."""
+    supervisor.log.report(*notices)
+    return Next.NOTHING
+
+
+def repeat_result(plan: Plan, supervisor: Supervisor) -> Next:
+    """Report the results of the last pass again, because neither side has changed."""
+    state, log = plan.observed.state, supervisor.log
+    log.counts["known"] = state.known if state else 0
+    log.facts = facts.facts_after(plan, state, log.facts) if state and log.facts else log.facts
+    return report([*reporting.standing_notices(plan, state)], supervisor)
+
+
+def intervene(ruling: Ruling, supervisor: Supervisor) -> Next:
+    """Hold, retire or refuse the table as a whole."""
+    interventions.intervene(ruling, supervisor)
+    return Next.NOTHING
+
+
+def confirm_write(observed: Observation, supervisor: Supervisor) -> Next:
+    """Confirm the records of a pass that was interrupted after it had written the table."""
+    supervisor.renew()
+    writing.confirm_interrupted_write(observed)
+    return Next.ANOTHER_ATTEMPT
+
+
+def complete_write(observed: Observation, state: State, supervisor: Supervisor) -> Next:
+    """Run the statements that must still follow the last write: ALTER after a replacement, or edits after a rejection."""
+    supervisor.renew()
+    if state.pending_layout:
+        writing.finish_layout(observed, state)
+    else:
+        removed_edits.repeat(observed, state)
+    return Next.ANOTHER_ATTEMPT
+
+
+def withdraw(observed: Observation, planned: Withdrawal, supervisor: Supervisor) -> Next:
+    """End a fork of the table's change sets."""
+    supervisor.renew()
+    withdrawal.withdraw(observed, planned)
+    supervisor.log.has_edits = True
+    return Next.ANOTHER_ATTEMPT
+
+
+def create_copy(plan: Plan, supervisor: Supervisor) -> Next:
+    """Create the missing table without rows, and report the parts of its source's layout that it could not get."""
+    observed, request = plan.observed, plan.observed.request
+    writing.prepare_creation(plan)
+    layout, omitted = unfit_parts.layout_for_copy(plan, observed.listing.layout or Layout())
+    creator = creator_after(observed.former_state)
+    omitted += create_empty(request.store.tables.spark, request.name, plan.columns.schema, layout, creator)
+    supervisor.log.report(*(Notice(f"it was created without {each}", describe_table(request.name.sql)) for each in omitted))
+    return Next.ANOTHER_ATTEMPT
+
+
+def remove_parts(plan: Plan, removals: Sequence[LayoutChange], _supervisor: Supervisor) -> Next:
+    """Drop the constraints and defaults that the source has dropped or changed."""
+    return Next.ANOTHER_ATTEMPT if altering.remove_parts(plan, removals) else Next.AFTER_REFUSED_REMOVAL
+
+
+def drop_constraints(observed: Observation, unfit: Sequence[Violation], supervisor: Supervisor) -> Next:
+    """Drop the inherited constraints that the incoming rows violate at this site."""
+    assert observed.table is not None
+    unfit_parts.drop_constraints(observed.table, unfit, supervisor.log)
+    return Next.ANOTHER_ATTEMPT
+
+
+def record_damage(observed: Observation, damaged: Relation, _supervisor: Supervisor) -> Next:
+    """Store the corrected records of rows that have changed without a commit, so that these are not sent as edits."""
+    records, state = observed.records, observed.state
+    assert state is not None
+    writing.require_current(observed)
+    records.append(state.with_damaged_rows(tally_with(records, state, damaged)), damaged)
+    return Next.ANOTHER_ATTEMPT
+
+
+def stop_write(plan: Plan, review: Review, supervisor: Supervisor) -> Next:
+    """List and report a write that is held, or act on its rejection."""
+    observed, holds, log = plan.observed, supervisor.holds, supervisor.log
+    if review.entries is not None:
+        listed = review.write.among(holds)
+        listed.replace(review.entries, basis=basis_of(observed), subject=review.subject, effects=review.write.value)
+    if review.hold:
+        log.report(review.hold)
+        # Any other pass than a routine one records the incoming changes even if it only sends, which would end the hold.
+        return Next.ONLY_SENDING if plan.situation is Situation.ROUTINE and observed.options.sends else Next.NOTHING
+    if review.write is not Write.FIRST_PASS:
+        return Next.AFTER_REJECTION
+    holds.of_merging().replace()
+    log.is_declined = True
+    choices = observed.request.commands.choices().removesuffix(".")
+    return report([Notice("its first pass was rejected, so it is not replicated", choices)], supervisor)
+
+
+def exchange_rows(exchange: Exchange, supervisor: Supervisor) -> Next:
+    """Send and write the rows, and report the results. A dry run only counts."""
+    plan, decisions, _, replacement, held = exchange
+    observed, totals, log = plan.observed, decisions.totals, supervisor.log
+    state = next_state(plan, decisions, held, [*reporting.row_notices(decisions, held, observed)])
+    returned = [*reporting.returned_rows(decisions, observed, plan.situation)]
+    if observed.options.dry_run:
+        log.counts.update(pulled=totals.sent_rows, deleted=totals.sent_deletions)
+    confirmed = state if observed.options.dry_run else carry_out(exchange, state, supervisor)
+    kept_rows = totals.written if replacement and replacement.keeps_rows else 0
+    log.counts.update(pushed=totals.written - kept_rows, expunged=totals.removed)
+    log.counts["conflicts"] += 0 if replacement else totals.new_conflicts  # a replacement finds the earlier ones again
+    log.report(*returned)
+    if replacement:
+        reporting.report_replacement(observed, replacement, log)
+    elif observed.table and (discarded := decisions.inputs.discarded.estimated_rows):
+        cause = f"Undid the overwrite of table {observed.table.name.shown}"
+        reporting.report_discarded_rows(observed, observed.table, cause, discarded, log)
+    if confirmed is None:
+        return Next.FOLLOW_UP
+    if confirmed.removed_edits and not observed.options.dry_run:
+        return Next.ANOTHER_ATTEMPT
+    log.counts["known"] = decisions.known_rows + kept_rows
+    log.facts = log.facts and facts.facts_after(plan, confirmed, log.facts)
+    return report([*reporting.standing_notices(plan, confirmed)], supervisor)
