@@ -101,9 +101,10 @@ def patterns(exclude: str | Iterable[str]) -> tuple[str, ...]:
 
 
 class Reports(NamedTuple):
-    """The caller's functions. See `Lake.sync_imap`."""
+    """The caller's functions. See `Lake.sync_imap`. What is `held` goes to its `left_out` too, but is not recorded as such."""
 
     left_out: Callable[[str, str], object]
+    held: Callable[[str, str], object]
     progress: Callable[[int, int], object]
     on_pass: Callable[[Counts], object]
 
@@ -115,8 +116,10 @@ class Reports(NamedTuple):
         on_pass: Callable[[Counts], object] | None,
     ) -> Reports:
         """Fill in the defaults."""
+        left_out = _warn if left_out is None else left_out
         return cls(
-            _warn if left_out is None else left_out,
+            left_out,
+            left_out,
             (lambda done, total: None) if progress is None else progress,
             (lambda counts: None) if on_pass is None else on_pass,
         )

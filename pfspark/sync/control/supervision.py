@@ -14,7 +14,6 @@ from typing import NoReturn, Protocol
 
 from pfspark.config.process import process_name
 from pfspark.errors import LakeError, OtherWriterError, PfsparkError, RefusedError
-from pfspark.model.command_lines import DECIDE
 from pfspark.model.constants import MappingKind
 from pfspark.model.schemas import IMAP_MAPPING
 from pfspark.query.syncs import sync_health
@@ -25,7 +24,7 @@ from pfspark.storage.tables import Tables
 from pfspark.sync.control import activity, requests
 from pfspark.sync.control.exclusion import Renew, exclusive
 from pfspark.sync.control.health import HealthRecorder, PendingHealth, message_of, new_health, read_health, storable, sync_id
-from pfspark.sync.control.holds import REMEDY, Holds
+from pfspark.sync.control.holds import Holds
 from pfspark.sync.control.options import Counts, Options, Reports
 from pfspark.sync.control.requests import AdminRequest, Command
 from pfspark.sync.control.watch import Outcome, Passes, Watched, watch
@@ -144,8 +143,7 @@ class RecordedPasses:
         holds = Holds(self._store, recorder, options, self.request, is_unknown=self._are_holds_unknown)
 
         def left_out(path: str, reason: str) -> None:
-            if not (reason.endswith(REMEDY) or f"{DECIDE}run `" in reason):
-                reasons[storable(path)] = min(reason, reasons.get(storable(path), reason))
+            reasons[storable(path)] = min(reason, reasons.get(storable(path), reason))
             reports.left_out(path, reason)
 
         try:

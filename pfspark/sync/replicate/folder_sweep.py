@@ -22,6 +22,7 @@ from pfspark.sync.table.change_sets.listing import Listing
 from pfspark.sync.table.change_sets.manifests import Manifest
 from pfspark.sync.table.remedies import Commands, UnresolvedError
 from pfspark.sync.table.rows.sizing import listed
+from pfspark.sync.table.state import stored_states
 from pfspark.sync.table.state.records import Records
 
 _QUOTES = re.compile(r"a row that starts with |cannot be evaluated \((?![A-Z_.]+\))")
@@ -95,7 +96,8 @@ def sweep_folder(sweep: FolderSweep) -> tuple[SweptTable | None, bool]:
 def _is_mostly_superseded(sweep: FolderSweep) -> bool:
     states = (state for each in sweep.copies for state in each.records.states[:1])
     return any(
-        each.generation == sweep.listing.generation and compaction.is_mostly_superseded(sweep.listing, each) for each in states
+        each.folder.generation == sweep.listing.generation and compaction.is_mostly_superseded(sweep.listing, each)
+        for each in states
     )
 
 
@@ -154,7 +156,7 @@ def _free_batches(sweep: FolderSweep, leaving: Sequence[Manifest]) -> None:
 
 def _has_outdated_quotes(records: Records) -> bool:
     """Return whether some state of a table has one of the `_QUOTES`, but its present one has none."""
-    if not records.states or _QUOTES.search(records.states[0].to_json()):
+    if not records.states or _QUOTES.search(stored_states.to_json(records.states[0])):
         return False
     states = records.stored.where(lambda column: (column("pair") == records.pair) & (column("state") > ""))
     return any(_QUOTES.search(row["state"]) for row in listed(records.evaluator, states.select(struct("state string")), "state"))

@@ -160,7 +160,7 @@ def observe_all(shared: Shared, members: Sequence[Member], pool: ThreadPoolExecu
         table, progress = tables[member.name]
         try:
             # A reseed starts a new generation of change sets. Use the later of the folder's generation and the table's.
-            listing = contents.listing(member.folder).at_least(progress.state.generation if progress.state else None)
+            listing = contents.listing(member.folder).at_least(progress.state.folder.generation if progress.state else None)
         except PfsparkError as error:
             logger.info("Leaving the folder of %s to its pass: %s", member.name, error)
             return None
@@ -175,7 +175,7 @@ def _is_expected(records: Records, health: Health | None) -> bool:
     """Return whether a table is likely to be readable: its last pass has found it, and has neither failed nor held its drop."""
     if health and (any(each.error for each in health.passes.values()) or any(each.subject for each in health.holds.values())):
         return False
-    return any(each.commit and not each.is_retired for each in records.states[:1])
+    return any(each.table.commit and not each.is_retired for each in records.states[:1])
 
 
 def _read_histories(site: Site, tables: Sequence[str], pool: ThreadPoolExecutor) -> dict[str, History]:
@@ -252,9 +252,7 @@ def make_pass(member: Member, shared: Shared) -> Outcome:
     try:
         with locked_if_local(request.store.tables, request.name.sql) as is_free:
             if is_free:
-                passes.run(
-                    Reports(lambda _, reason: notices.append(_as_problem(request, reason)), lambda *_: None, lambda _: None), {}
-                )
+                passes.run(Reports.of(lambda _, reason: notices.append(_as_problem(request, reason)), None, None), {})
             else:
                 remedy = f"When that has ended, {request.commands.retry()}"
                 notice = f"another sync of it is running in this lake, so it was left out. {remedy}"
@@ -350,12 +348,12 @@ def _unedited_copy(request: Request, former: Sequence[Health]) -> UneditedCopy |
     """
     for records in (moves.records_of(request.store, each) for each in former if each.table):
         table, progress = observe_table(Attempt.first(request), records)
-        if not (table and (state := progress.state) and state.commit) or state.tally.has_waiting_keys:
+        if not (table and (state := progress.state) and state.table.commit) or state.tally.has_waiting_keys:
             continue
         # A refill or a reset gives the table another writer, so the site's earlier ones count too.
-        stores = frozenset(map(generations.store_of, state.cursors))
-        has_edits = any(each.changes_rows and each.marker is None for each in table.history.after(state.commit.version))
-        is_copy = request.store.name not in stores and not has_edits and table.detail.id == state.table_id
+        stores = frozenset(map(generations.store_of, state.folder.cursors))
+        has_edits = any(each.changes_rows and each.marker is None for each in table.history.after(state.table.commit.version))
+        is_copy = request.store.name not in stores and not has_edits and table.detail.id == state.table.table_id
         return UneditedCopy(table.commit, stores) if is_copy else None
     return None
 

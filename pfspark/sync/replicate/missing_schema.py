@@ -18,4 +18,4 @@ def may_have_existed(shared: Shared) -> bool:
     # A call may have written tables, and have been killed before it could record that the schema exists.
     site, pairs = shared.site, [each.table.pair for each in shared.of_tables if each.table]
     records = read_all_records(site.tables, Evaluator(site.tables.session, site.runner.materializer), pairs)
-    return any(state.commit for each in records.values() for state in each.states)
+    return any(state.table.commit for each in records.values() for state in each.states)

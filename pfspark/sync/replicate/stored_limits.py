@@ -27,7 +27,7 @@ from pfspark.sync.replicate.request import SchemaRequest
 from pfspark.sync.store import SchemaFolders
 from pfspark.sync.table.delta.names import NotDeltaError
 from pfspark.sync.table.delta.view import TableView
-from pfspark.sync.table.state.pass_state import State
+from pfspark.sync.table.state.parts import PassSummary
 from pfspark.sync.table.state.records import read_all_records
 from pfspark.sync.table.table_sync import reporting_failures
 
@@ -148,9 +148,9 @@ def _derived_grant(request: SchemaRequest, tables: Collection[Health], *, is_cer
     records = read_all_records(site.tables, evaluator, [*facts]) if facts else {}
     if not (states := [state for each in records.values() for state in each.states[:1] if not state.is_retired]):
         return None
-    known = [each for state in states if (each := _last_options(state, request.options.max_delete))]
-    is_unlimited = any(each.sends_deletions for each in states) or not (known or is_certain)
-    sends = is_unlimited or any(each.sends for each in known) or any(each.writer in each.cursors for each in states)
+    known = [each for state in states if (each := _last_options(state.summary, request.options.max_delete))]
+    is_unlimited = any(each.summary.sends_deletions for each in states) or not (known or is_certain)
+    sends = is_unlimited or any(each.sends for each in known) or any(each.folder.writer in each.folder.cursors for each in states)
     # A refill removes rows whatever the options are, so at a site that sends only the passes that send count.
     delete = is_unlimited or any(each.delete and (each.sends or not sends) for each in known)
     receives = any(each.round is not None for each in facts.values())
@@ -162,10 +162,10 @@ class _LastOptions(NamedTuple):
     delete: bool
 
 
-def _last_options(state: State, max_delete: int | None) -> _LastOptions | None:
+def _last_options(summary: PassSummary, max_delete: int | None) -> _LastOptions | None:
     """Return the options of a table's last pass, of which its state has a digest, or None if it had another `max_delete`."""
     flags = True, False
     for sends, writes, delete, limit, reset, only_inserts in product(flags, flags, flags, {None, max_delete}, flags, flags):
-        if state.options == digest(sends, writes, delete, limit, reset, only_inserts):
+        if summary.options == digest(sends, writes, delete, limit, reset, only_inserts):
             return _LastOptions(sends, delete)
     return None

@@ -217,13 +217,13 @@ def _has_lost_folder(last: Sweeps, folders: Mapping[str, SweptFolder]) -> bool:
 
 def _position(folder: Folder, copies: Sequence[Copy]) -> Position:
     """Return from where to list a folder, so that the changes which the passes have finished with are not read."""
-    return next((state.position_in(folder) for each in copies for state in each.records.states[:1]), Position(folder))
+    return next((state.folder.position_in(folder) for each in copies for state in each.records.states[:1]), Position(folder))
 
 
 def _needs_folder(copy: Copy, listing: Listing) -> bool:
     """Return whether records are those of a listing's store, and are derived from a change set that was sent to its folder."""
     writers = {*(each.manifest.writer for each in listing.all_sets), *(listing.generation.seen if listing.generation else ())}
-    stores = [generations.store_of(each.writer) for each in copy.records.states[:1]]
+    stores = [generations.store_of(each.folder.writer) for each in copy.records.states[:1]]
     return listing.folder.store in stores and copy.records.need_any_of(writers)
 
 

@@ -15,6 +15,7 @@ from pfspark.sync.switchover.sites import LakeView, Report
 from pfspark.sync.table.change_sets.generations import order_of, store_of
 from pfspark.sync.table.life.observation import SEARCHED_COMMITS
 from pfspark.sync.table.planning.situation import NUMBERS_PER_COMMIT
+from pfspark.sync.table.state.parts import FolderPosition
 from pfspark.sync.table.state.pass_state import State
 from pfspark.sync.table.table_sync import reporting_failures
 
@@ -75,15 +76,17 @@ class Arrival:
         if rows := state.tally.waiting.get(Wait.SEND):
             remedy = "Replicate there without --no-delete and --direction receive, or discard them with --refill."
             yield f"Users of site {self.site} have changed {counted(rows, 'row')}, which it has not sent. {remedy}"
-        if state.unsent_rebuild or state.is_in_doubt or state.has_hidden_edits or state.pending_layout:
+        if state.table.unsent_rebuild or state.is_in_doubt or state.table.has_hidden_edits or state.layout.pending_layout:
             yield f"Site {self.site} has not finished its last pass. {_KEEP_REPLICATING}"
 
     def _unapplied(self, report: Report) -> str | None:
         """Return which changes the site has not applied, or None if it has reached a goal."""
         if (ours := self.table.report.confirmed) and any(_is_on_other_branch(each, ours) for each in report.states):
             return f"It has changes of this site that this lake does not know, as after a restore. {_KEEP_REPLICATING}"
-        lacking = [_lacking(report, goal) for goal in self.table.goals.values()]
-        stores = lacking[-1] if all(lacking) else {store_of(writer) for each in report.states for writer in each.superseding}
+        lacking = [_lacking(report, goal.folder) for goal in self.table.goals.values()]
+        stores = (
+            lacking[-1] if all(lacking) else {store_of(writer) for each in report.states for writer in each.folder.superseding}
+        )
         if not stores:
             return None
         origins = " and ".join("this site" if each == self.table.health.store else f"site {each}" for each in sorted(stores))
@@ -124,13 +127,15 @@ class Arrival:
         if table is None:
             return
         applied = -1
-        if ours and ours.commit and theirs and is_state_of(table.with_history_of(ours.commit), ours):
-            if ours.generation and order_of(theirs.generation) < order_of(ours.generation):
-                if store_of(ours.generation.founder) == self.table.health.store:
-                    yield from_micros(ours.generation.micros)
-                applied = ours.commit.version
-            elif (cursor := theirs.cursors.get(ours.writer, START)) >= ours.cursors.get(ours.writer, START):
-                applied = ours.commit.version
+        if ours and ours.table.commit and theirs and is_state_of(table.with_history_of(ours.table.commit), ours):
+            if ours.folder.generation and order_of(theirs.folder.generation) < order_of(ours.folder.generation):
+                if store_of(ours.folder.generation.founder) == self.table.health.store:
+                    yield from_micros(ours.folder.generation.micros)
+                applied = ours.table.commit.version
+            elif (cursor := theirs.folder.cursors.get(ours.folder.writer, START)) >= ours.folder.cursors.get(
+                ours.folder.writer, START
+            ):
+                applied = ours.table.commit.version
             else:
                 applied = cursor // NUMBERS_PER_COMMIT
         oldest_read = table.commit.version - SEARCHED_COMMITS
@@ -146,20 +151,22 @@ def _is_on_other_branch(theirs: State, ours: State) -> bool:
 
     Its cursor then stands for other changes than this table has sent, unless a pass is just about to store its state.
     """
-    cursor, own_cursor = (each.cursors.get(ours.writer, START) for each in (theirs, ours))
-    tokens = {each.tokens.get(ours.writer) for each in (theirs, ours)} - {None}
+    cursor, own_cursor = (each.folder.cursors.get(ours.folder.writer, START) for each in (theirs, ours))
+    tokens = {each.folder.tokens.get(ours.folder.writer) for each in (theirs, ours)} - {None}
     return cursor > own_cursor or (cursor == own_cursor and len(tokens) > 1)
 
 
-def _lacking(report: Report, goal: State) -> set[str]:
+def _lacking(report: Report, goal: FolderPosition) -> set[str]:
     """Return the stores whose changes a table may lack to have reached a goal."""
     stores = set[str]()
     for state in report.states:
-        if order_of(state.generation) != order_of(goal.generation):
-            is_behind = order_of(state.generation) < order_of(goal.generation)
+        if order_of(state.folder.generation) != order_of(goal.generation):
+            is_behind = order_of(state.folder.generation) < order_of(goal.generation)
             return {store_of(goal.generation.founder if goal.generation and is_behind else goal.writer)}
-        stores |= {store_of(writer) for writer, cursor in goal.cursors.items() if state.cursors.get(writer, START) < cursor}
-        if not {*goal.past_gaps} <= {*state.past_gaps}:  # no cursor covers the change sets that follow lost ones
+        stores |= {
+            store_of(writer) for writer, cursor in goal.cursors.items() if state.folder.cursors.get(writer, START) < cursor
+        }
+        if not {*goal.past_gaps} <= {*state.folder.past_gaps}:  # no cursor covers the change sets that follow lost ones
             stores.add(store_of(goal.writer))
     return stores
 

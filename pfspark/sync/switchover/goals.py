@@ -18,6 +18,7 @@ from pfspark.sync.table.delta.names import NotDeltaError, TableName
 from pfspark.sync.table.delta.view import TableView
 from pfspark.sync.table.life import Change
 from pfspark.sync.table.life.identity import find_change
+from pfspark.sync.table.state.parts import FolderPosition
 from pfspark.sync.table.state.pass_state import State
 from pfspark.sync.table.table_sync import reporting_failures
 
@@ -26,12 +27,12 @@ _CONTINUING_LOG = (Change.NONE, Change.OVERWRITTEN, Change.REBUILT, Change.INCOM
 _KEEP_REPLICATING = "Keep replicating at this site."
 
 
-def lineage(state: State) -> Hashable:
+def lineage(position: FolderPosition) -> Hashable:
     """Return a key that is equal for states of which the later one only adds to the earlier.
 
     Another site may skip the states of one lineage altogether, as it does if the table is rebuilt twice while it is away.
     """
-    return state.writer, generations.order_of(state.generation), frozenset(state.past_gaps)
+    return position.writer, generations.order_of(position.generation), frozenset(position.past_gaps)
 
 
 class AwaitedTable:
@@ -72,7 +73,7 @@ class AwaitedTable:
             with reporting_failures(f"Table {self.name} cannot be read"):
                 self.start = self._open() if self.report.health else None
         if latest := self.report.confirmed:  # a recovery may have withdrawn what an earlier state had sent
-            self.goals = {each: goal for each, goal in self.goals.items() if goal.incarnation == latest.incarnation}
+            self.goals = {each: goal for each, goal in self.goals.items() if goal.folder.incarnation == latest.folder.incarnation}
         if self._candidate():
             with reporting_failures(f"Table {self.name} cannot be read"):
                 self._add_goal(self._open())
@@ -82,8 +83,8 @@ class AwaitedTable:
         report, state = self.report, self.report.confirmed
         if any(each["problem"] == Problem.DIFFERS for each in report.problems):
             return f"This site's table may have changes that no pass finds. It is reported as {report.explanation}"
-        if state and state.generation and state.is_retired:
-            site = generations.store_of(state.generation.founder)
+        if state and state.folder.generation and state.is_retired:
+            site = generations.store_of(state.folder.generation.founder)
             return f"Site {site} has dropped it, so it is no longer replicated. Drop it here too, or name the other tables."
         if self.goals:
             return None
@@ -105,36 +106,36 @@ class AwaitedTable:
         target, state = self.health.target, self.report.confirmed
         name = TableName(self.name, target, locations.resolve_table(self._spark, target)[1])
         try:
-            return TableView.find(self._spark, name, state.known_table if state else None)
+            return TableView.find(self._spark, name, state.table.known_table if state else None)
         except NotDeltaError:  # a view or a table of another format has no commits
             return None
 
     def _candidate(self) -> State | None:
         """Return the last state if it has sent all edits up to its commit, is of a new lineage and was not examined before."""
         state = self.report.confirmed
-        if state is None or state.step == self._examined_step or lineage(state) in self.goals:
+        if state is None or state.step == self._examined_step or lineage(state.folder) in self.goals:
             return None
         return state if state.has_sent_all_edits and not state.is_retired else None
 
     def _add_goal(self, table: TableView | None) -> None:
         """Make the last state a goal if it includes the awaited commits. `table` must have been opened after it was read."""
-        if table is None or (state := self._candidate()) is None or state.commit is None:
+        if table is None or (state := self._candidate()) is None or state.table.commit is None:
             return
         self._examined_step = state.step
         if self.start is None or not _continues(table, self.start):
             self.start = table  # the commits of a table that has been replaced can no longer be sent
-        if is_state_of(table := table.with_history_of(state.commit), state):
+        if is_state_of(table := table.with_history_of(state.table.commit), state):
             awaited = self.start.commit.version
-            later = [each for each in table.history.after(state.commit.version) if each.commit.version <= awaited]
+            later = [each for each in table.history.after(state.table.commit.version) if each.commit.version <= awaited]
             # A pass stores no state for a few commits of maintenance. Any other commit gives it work.
-            if len(later) >= awaited - state.commit.version and all(each.keeps_metadata for each in later):
-                self.goals[lineage(state)] = state
+            if len(later) >= awaited - state.table.commit.version and all(each.keeps_metadata for each in later):
+                self.goals[lineage(state.folder)] = state
 
 
 def is_state_of(table: TableView, state: State) -> bool:
     """Return whether a state describes a version in this table's log. The history must reach back to that version."""
-    assert state.commit is not None
-    return find_change(table, state, table.history.after(state.commit.version)).change in _CONTINUING_LOG
+    assert state.table.commit is not None
+    return find_change(table, state, table.history.after(state.table.commit.version)).change in _CONTINUING_LOG
 
 
 def _continues(table: TableView, earlier: TableView) -> bool:

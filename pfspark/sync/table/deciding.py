@@ -102,7 +102,8 @@ def _for_decisions(plan: Plan, decisions: Decisions, holds: Holds) -> Task:
     """
     observed = plan.observed
     damage, path = find_damage(plan, decisions.totals), observed.request.store.root_path
-    limit = Limit(observed.options.limit, observed.rebuild, plan.receives_rebuild, observed.state, path, damage)
+    rows_before_hold = observed.state.summary.rows_before_hold if observed.state else {}
+    limit = Limit(observed.options.limit, observed.rebuild, plan.receives_rebuild, rows_before_hold, path, damage)
     decisions, held = limit_deletions(decisions, limit, holds)
     decisions, composed = compose_rows(leave_out_changes(decisions, only_appends=plan.only_appends))
     # There is an `outdated_table` if the whole table is to be overwritten with the replicated rows.
@@ -128,7 +129,7 @@ def _state_to_complete(ruling: Ruling) -> State | None:
     They run only if the table has not been rebuilt or replaced since, and not in a dry run.
     """
     state, is_unchanged = ruling.observed.state, ruling.action is Action.SYNCHRONIZE and ruling.facts.change is Change.NONE
-    is_incomplete = state and (state.pending_layout or state.removed_edits)
+    is_incomplete = state and (state.layout.pending_layout or state.table.removed_edits)
     return state if is_unchanged and is_incomplete and not ruling.observed.options.dry_run else None
 
 

@@ -11,9 +11,6 @@ from pfspark.query.syncs.sync_health import TableFacts
 from pfspark.sync.control.options import Counts, Reports
 from pfspark.sync.tree.sync_pass import COUNTS
 
-StoredNotice = tuple[str, int]
-"""The text of a notice, and its number of rows."""
-
 
 class Kind(StrEnum):
     """What a notice is about. A state stores these values."""
@@ -47,11 +44,6 @@ class Notice(NamedTuple):
         """The cause and the remedy, without the last period."""
         return f"{self.cause}. {self.remedy}" if self.remedy else self.cause
 
-    @property
-    def stored(self) -> StoredNotice:
-        """The form in which a state keeps it."""
-        return self.text, self.rows
-
 
 class PassLog:
     """Collects the results of a pass as its steps finish, so that they are known if a later step fails.
@@ -81,7 +73,7 @@ class PassLog:
         """Report each notice to the caller, and add its rows to those that were left out (`unkept`)."""
         for each in (each for each in notices if each.kind is not self._ignored):
             self.counts["unkept"] += each.rows
-            self.reports.left_out(self._path, each.text)
+            (self.reports.held if each.kind is Kind.HOLD else self.reports.left_out)(self._path, each.text)
 
     def report_differences(self) -> None:
         """Report each site whose table differs from this one as a row that was left out, so that the sync does not succeed."""

@@ -59,7 +59,7 @@ def report(notices: Sequence[Notice], supervisor: Supervisor) -> Next:
 def repeat_result(plan: Plan, supervisor: Supervisor) -> Next:
     """Report the results of the last pass again, because neither side has changed."""
     state, log = plan.observed.state, supervisor.log
-    log.counts["known"] = state.known if state else 0
+    log.counts["known"] = state.summary.known if state else 0
     log.facts = facts.facts_after(plan, state, log.facts) if state and log.facts else log.facts
     return report([*reporting.standing_notices(plan, state)], supervisor)
 
@@ -80,7 +80,7 @@ def confirm_write(observed: Observation, supervisor: Supervisor) -> Next:
 def complete_write(observed: Observation, state: State, supervisor: Supervisor) -> Next:
     """Run the statements that must still follow the last write: ALTER after a replacement, or edits after a rejection."""
     supervisor.renew()
-    if state.pending_layout:
+    if state.layout.pending_layout:
         writing.finish_layout(observed, state)
     else:
         removed_edits.repeat(observed, state)
@@ -165,7 +165,7 @@ def exchange_rows(exchange: Exchange, supervisor: Supervisor) -> Next:
         reporting.report_discarded_rows(observed, observed.table, cause, discarded, log)
     if confirmed is None:
         return Next.FOLLOW_UP
-    if confirmed.removed_edits and not observed.options.dry_run:
+    if confirmed.table.removed_edits and not observed.options.dry_run:
         return Next.ANOTHER_ATTEMPT
     log.counts["known"] = decisions.known_rows + kept_rows
     log.facts = log.facts and facts.facts_after(plan, confirmed, log.facts)

@@ -19,7 +19,7 @@ from pfspark.spark.data.conversion import rows_of
 from pfspark.spark.data.relation import Relation
 from pfspark.spark.execution.evaluator import Evaluator
 from pfspark.sync.control.activity import COUNTED_AS, Activity, Event
-from pfspark.sync.control.holds import Holds
+from pfspark.sync.control.holds import REMEDY, Holds
 from pfspark.sync.control.options import Options, Reports
 from pfspark.sync.records import EntryRecord, IntentionRecord, PairRecord, Record, Tombstone
 from pfspark.sync.store import Bodies, Store
@@ -135,7 +135,7 @@ class SyncPass:
     def report(self, path: FolderPath, reason: str, amount: int = 1) -> None:
         """List and count something that is not synchronized."""
         self.count(path, "unkept", amount)
-        self.reports.left_out(self.label(path), reason)
+        (self.reports.held if reason.endswith(REMEDY) else self.reports.left_out)(self.label(path), reason)
 
     def leave_out(self, pair: Pair, reason: str, amount: int = 1, *, is_lasting: bool = False) -> None:
         """Report entries of an active pair. If the cause `is_lasting`, later passes repeat the notice until a side changes."""

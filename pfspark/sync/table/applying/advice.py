@@ -15,6 +15,7 @@ from pfspark.sync.table.delta.names import TableName
 from pfspark.sync.table.delta.view import TableView
 from pfspark.sync.table.planning.plan import Plan
 from pfspark.sync.table.rows import columns
+from pfspark.sync.table.state.parts import TablePosition
 
 logger = logging.getLogger(__name__)
 
@@ -28,13 +29,19 @@ def advise_feed(plan: Plan) -> None:
     A table without a key gains nothing from a feed, because a pass counts all its rows after an update or a deletion.
     """
     table, state = plan.observed.table, plan.observed.state or plan.observed.former_state
-    if not (table and plan.columns.key) or table.has_feed or (state and state.is_feed_advised):
+    if not (table and plan.columns.key) or table.has_feed or (state and _was_advised(state.table)):
         return
     if schema_changes.allows_feed(table.schema):
         logger.warning(
             "Table %s has no change feed, so each pass after an update or a deletion compares all its rows. For faster passes, "
             "run `ALTER TABLE %s SET TBLPROPERTIES (%s = true)`.", table.name.shown, table.name.sql, CHANGE_FEED,
         )  # fmt: skip
+
+
+def _was_advised(last: TablePosition) -> bool:
+    """Return whether the last pass has found the table with a key and without a feed. One that has created it has not."""
+    had_feed = last.detail is not None and last.detail.properties.get(CHANGE_FEED, "").lower() == "true"
+    return bool(last.key) and not had_feed and last.written != 0
 
 
 def advise_omission(name: TableName, part: str) -> None:

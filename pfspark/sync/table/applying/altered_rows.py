@@ -26,7 +26,8 @@ from pfspark.sync.table.delta.view import TableView
 from pfspark.sync.table.planning.plan import Plan
 from pfspark.sync.table.rows.checksums import Checksum
 from pfspark.sync.table.rows.sizing import lazy
-from pfspark.sync.table.state.pass_state import State, Tally
+from pfspark.sync.table.state.parts import Tally
+from pfspark.sync.table.state.pass_state import State
 from pfspark.sync.table.state.records import Records, read_records
 
 
@@ -37,11 +38,15 @@ def find_damaged_rows(plan: Plan, decisions: Decisions) -> Relation | None:
     found more edits than the commits since then have made. A user who asks for the comparison wants every difference sent.
     """
     observed, state, table = plan.observed, plan.observed.state, plan.observed.table
-    if not (table and state and state.commit and decisions.mode.is_full) or observed.attempt.is_full or observed.options.dry_run:
+    if (
+        not (table and state and state.table.commit and decisions.mode.is_full)
+        or observed.attempt.is_full
+        or observed.options.dry_run
+    ):
         return None
     if not _describes_its_commit(plan) or observed.new_rows is None or decisions.totals.new_rows <= observed.new_rows:
         return None
-    version = state.commit.version
+    version = state.table.commit.version
     altered = try_read(
         lambda: compare_versions(table, observed.records, state, version, reads_earlier=False),
         f"Taking all differences for edits, because version {version} of {table.name.shown} cannot be read",
@@ -60,7 +65,8 @@ def _describes_its_commit(plan: Plan) -> bool:
 def concurrent_edits(table: TableView, intended: State, written: int) -> list[LoggedCommit]:
     """Return the commits in which users have changed rows between the pass's read and the version that it has `written`."""
     # A pass that creates or replaces the table records no commit, but its intention has the version that the write follows.
-    read = intended.commit.version if intended.commit else intended.intention.after if intended.intention else written
+    assert intended.intention is not None
+    read = intended.table.commit.version if intended.table.commit else intended.intention.after
     return [each for each in table.history.after(read) if each.changes_rows and each.commit.version < written]
 
 
@@ -74,29 +80,29 @@ def compare_versions(table: TableView, records: Records, intended: State, writte
 
     def rows_at(version: int | None) -> DataFrame:
         """Return the hash, and the key if there is one, of each row in a version of the table. None gives no rows."""
-        names = ROWS if intended.key else HASHES
+        names = ROWS if intended.table.key else HASHES
         if version is None:
             return Relation.empty(struct(names)).node
-        rows = table.hashed_rows(intended.key, version) if intended.key else table.hashes(version)
+        rows = table.hashed_rows(intended.table.key, version) if intended.table.key else table.hashes(version)
         return lazy(rows, names, max(table.estimated_rows, intended.tally.rows)).node
 
-    read = intended.commit.version if intended.commit else None
+    read = intended.table.commit.version if intended.table.commit else None
     if concurrent_edits(table, intended, written) and (read is None or not reads_earlier):
         return Relation.empty(struct(ROWS))  # nothing tells these edits from altered rows, and an edit must not be lost
     stored = read_records(records.tables, records.evaluator, records.pair).of_state(intended)
     current, is_compared = row_decisions.current_records(stored.node), reads_earlier and read is not None
     as_read, before = (rows_at(version if is_compared else None) for version in (read, written - 1))
     after = rows_at(written)
-    if not intended.key:
+    if not intended.table.key:
         after = row_instances.with_keys(
             row_instances.without_concurrent_edits(after, before=before, as_read=as_read),
             records=current,
             versions=Relation.empty(struct(VERSIONS)).node,
-            prefix=NewKeys(intended.writer, intended.step).node,
+            prefix=NewKeys(intended.folder.writer, intended.step).node,
             among=Candidates.PRESENT,
         )
-    if not intended.key or (read is not None and not reads_earlier):
-        as_read = before = row_checks.written_rows(current) if intended.key else row_instances.recorded_rows(current)
+    if not intended.table.key or (read is not None and not reads_earlier):
+        as_read = before = row_checks.written_rows(current) if intended.table.key else row_instances.recorded_rows(current)
     # The records that this pass has stored.
     updated = stored.where(lambda column: column("step") == intended.step).node
     return records.evaluator.run(

@@ -16,7 +16,7 @@ from pfspark.sync.table.delta.constraints import Violation
 from pfspark.sync.table.delta.layout_changes import LayoutChange, Omission
 from pfspark.sync.table.delta.layouts import Layout, is_followed
 from pfspark.sync.table.delta.view import TableView
-from pfspark.sync.table.notices import Notice, PassLog
+from pfspark.sync.table.notices import Kind, Notice, PassLog
 from pfspark.sync.table.planning.layout_source import Alteration, plan_alteration
 from pfspark.sync.table.planning.plan import Plan
 from pfspark.sync.table.remedies import describe_table
@@ -44,7 +44,7 @@ def remove_parts(plan: Plan, removals: Sequence[LayoutChange]) -> bool:
     require_current(observed, has_read_rows=True)
     # The pass may have derived its state from the stored one, and only that may be stored again.
     stored = next((each for each in observed.records.states if observed.state and each.step == observed.state.step), None)
-    if stored and not alteration.changes.items() <= stored.altering.items():
+    if stored and not alteration.changes.items() <= stored.layout.altering.items():
         observed.records.append(stored.about_to_alter(alteration.inherited, alteration.changes))
     return not layout_changes.make_changes(observed.table, removals)
 
@@ -56,7 +56,7 @@ def add_parts(plan: Plan, state: State, log: PassLog) -> State:
     again.
     """
     assert plan.alteration is not None
-    table, schema = read_written_table(plan.observed, state), plan.columns.schema
+    table, schema = read_written_table(plan.observed, state.table), plan.columns.schema
     alteration = plan_alteration(table.layout(), plan.alteration.source, plan.alteration.inherited, schema)
     describe = describe_table(table.name.sql)
     omitted, failed = [*_untrusted(alteration, plan)], dict[str, Notice]()
@@ -70,7 +70,7 @@ def add_parts(plan: Plan, state: State, log: PassLog) -> State:
     log.report(*(Notice(f"it follows its source without {each}", describe) for each in omitted))
     followed = {part: value for part, value in alteration.source.digests().items() if part not in failed}
     kept = {part: value for part, value in alteration.inherited.items() if part in failed or not is_followed(part)}
-    return store_altered(plan.observed, state.with_source_followed(kept | followed, [each.stored for each in failed.values()]))
+    return store_altered(plan.observed, state.with_source_followed(kept | followed, failed.values()))
 
 
 def _untrusted(alteration: Alteration, plan: Plan) -> Iterator[str]:
@@ -90,6 +90,7 @@ def _violation(table: TableView, alteration: Alteration, omission: Omission, pla
 def _notice(omission: Omission, violation: Violation | None, plan: Plan) -> Notice:
     """Return the notice about a part that the table still lacks, or still has."""
     if violation is None:
-        return Notice(f"its rows replicate, but it lacks a change of its source: {omission.description}")
+        return Notice(f"its rows replicate, but it lacks a change of its source: {omission.description}", kind=Kind.LAYOUT)
     remedy = f"Correct or delete such rows, and then {plan.observed.request.commands.repeat()}"
-    return Notice(f"its rows replicate, but it lacks a constraint of its source, because here {violation.finding}", remedy)
+    cause = f"its rows replicate, but it lacks a constraint of its source, because here {violation.finding}"
+    return Notice(cause, remedy, kind=Kind.LAYOUT)

@@ -20,6 +20,7 @@ from pfspark.sync.table.life.observation import Observation
 from pfspark.sync.table.request import Request
 from pfspark.sync.table.rows.key_filter import ALL_KEYS, key_filter
 from pfspark.sync.table.rows.sizing import for_join, is_bulk, materialized
+from pfspark.sync.table.state.parts import FolderPosition
 from pfspark.sync.table.state.pass_state import State
 from pfspark.sync.table.state.records import Records
 
@@ -50,7 +51,7 @@ def schedule(observed: Observation, state: State, sent: int) -> tuple[Due, State
     if is_check_due and is_mostly_superseded(listing, state, sent):
         return Due.SUPERSEDED, state.with_versions_checked()
     # `complete` has the change sets that have arrived in full.
-    own_sets = sum(each.writer == state.writer for each in listing.complete)
+    own_sets = sum(each.writer == state.folder.writer for each in listing.complete)
     return Due.SMALL_SETS if sent and own_sets >= MAX_CHANGE_SETS else Due.NOTHING, state
 
 
@@ -60,7 +61,7 @@ def is_mostly_superseded(listing: Listing, state: State, sent: int = 0) -> bool:
     Each key has one version that is not superseded, and each conflict is another. For a deleted key that is a mark without
     values, so it does not count as a row. `sent` is the number of versions that the listing lacks.
     """
-    versions = sent + sum(each.versions for each in listing.complete if not each.follows(state.cursors))
+    versions = sent + sum(each.versions for each in listing.complete if not each.follows(state.folder.cursors))
     return versions - state.tally.keys - (state.tally.conflicts or 0) > state.tally.rows
 
 
@@ -71,32 +72,32 @@ def compact(request: Request, records: Records, state: State, due: Due) -> bool:
     """
     if due is Due.NOTHING:
         return False
-    store, listing = request.store, _list(request.store, state)
+    store, listing = request.store, _list(request.store, state.folder)
     current = records.read_again(state)
-    if current is None or listing.generation != state.generation:  # another process or a reseed has come between
+    if current is None or listing.generation != state.folder.generation:  # another process or a reseed has come between
         return False
-    numerous = [each for each in _by_writer(listing, state, store.name) if len(each) > MAX_CHANGE_SETS]
+    numerous = [each for each in _by_writer(listing, state.folder, store.name) if len(each) > MAX_CHANGE_SETS]
     for manifests in numerous:
         _merge(store, listing, _small_ones(manifests), current, state)
-    has_pruned = due is Due.SUPERSEDED and _prune(store, _list(store, state) if numerous else listing, state)
+    has_pruned = due is Due.SUPERSEDED and _prune(store, _list(store, state.folder) if numerous else listing, state)
     return bool(numerous) or has_pruned
 
 
-def _list(store: Store, state: State) -> Listing:
+def _list(store: Store, position: FolderPosition) -> Listing:
     lookup = store.current()
-    return list_change_sets(lookup, state.position_in(open_folder(lookup, store.org, store.name, store.root, store.root_path)))
+    return list_change_sets(lookup, position.position_in(open_folder(lookup, store.org, store.name, store.root, store.root_path)))
 
 
 def _prune(store: Store, listing: Listing, state: State) -> bool:
     """Rewrite this store's batches that have superseded rows, if these outweigh the table. Return whether there were any."""
     if not is_mostly_superseded(listing, state):
         return False
-    found = pruning.survey(listing, [each for each in listing.complete if not each.follows(state.cursors)])
+    found = pruning.survey(listing, [each for each in listing.complete if not each.follows(state.folder.cursors)])
     pruning.prune(store, found, spans := [each for each in found.spans if each.is_kept_by(store.name)])
     return bool(spans)
 
 
-def _by_writer(listing: Listing, state: State, store: str) -> list[list[Manifest]]:
+def _by_writer(listing: Listing, position: FolderPosition, store: str) -> list[list[Manifest]]:
     """Return the change sets that can be compacted: a list for each of this store's writers, in the order of their numbers.
 
     Only those up to the writer's cursor are included, and only if the store has them without a gap from the first.
@@ -104,7 +105,7 @@ def _by_writer(listing: Listing, state: State, store: str) -> list[list[Manifest
     recorded, linked = defaultdict[str, list[Manifest]](list), set()
     for each in sorted(listing.sets, key=lambda each: each.manifest.number):
         manifest = each.manifest
-        if manifest.store == store and manifest.number <= (cursor := state.cursors.get(manifest.writer, START)):
+        if manifest.store == store and manifest.number <= (cursor := position.cursors.get(manifest.writer, START)):
             recorded[manifest.writer].append(manifest)
             # `is_linked` means that the store has all of this writer's change sets, from the first up to this one.
             if each.is_linked and manifest.number == cursor:
@@ -129,11 +130,11 @@ def _merge(store: Store, listing: Listing, manifests: Sequence[Manifest], record
     reader = open_batches(listing, complete, schema)
     versions = materialized(evaluator, reader.versions().node, reader.count)
     is_filtered = is_bulk(state.tally.keys) and not versions.is_empty
-    keys = key_filter(evaluator, schema, state.key, versions) if is_filtered else ALL_KEYS
+    keys = key_filter(evaluator, schema, state.table.key, versions) if is_filtered else ALL_KEYS
     # Read the latest record of each of these keys. Keys without a stored record have only their first version, which dominates
     # none.
     relevant = records.current(keys.of_records(records.stored_in(state)), versions)
     survivors = evaluator.run(row_versions.survivors(versions.node, records=relevant.node))
-    manifest = rewriting.rewritten_manifest(listing, manifests, survivors.estimated_rows, state.cursors)
+    manifest = rewriting.rewritten_manifest(listing, manifests, survivors.estimated_rows, state.folder.cursors)
     kept = reader.with_values().join(for_join(evaluator.spark, survivors), [*row_versions.IDENTITY], "left_semi")
     rewriting.post_instead(store, listing, [batches.posts(kept, manifest)], manifests)

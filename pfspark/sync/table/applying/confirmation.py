@@ -15,6 +15,7 @@ from pfspark.sync.table.delta.history import Commit, LoggedCommit
 from pfspark.sync.table.delta.view import TableView
 from pfspark.sync.table.remedies import Commands
 from pfspark.sync.table.rows.key_filter import KeyFilter
+from pfspark.sync.table.state.parts import TablePosition
 from pfspark.sync.table.state.pass_state import State
 from pfspark.sync.table.state.records import Records
 
@@ -38,12 +39,12 @@ def confirm(
     rows. `keys` narrows the rows that are read for the check, and must accept all written keys.
     """
     # The properties were read before the write, unless it has created or replaced the table.
-    others = [each for each in table.history.after((intended.commit or write.commit).version) if each != write]
+    others = [each for each in table.history.after((intended.table.commit or write.commit).version) if each != write]
     detail = table.detail if all(each.keeps_metadata for each in others) else None
     # Under WriteSerializable, the default on Databricks, an overwrite keeps the rows that are appended while it runs.
-    has_hidden_edits = intended.commit is None and bool(concurrent_edits(table, intended, write.commit.version))
+    has_hidden_edits = intended.table.commit is None and bool(concurrent_edits(table, intended, write.commit.version))
     state = intended.confirmed(write.commit, detail=detail, has_hidden_edits=has_hidden_edits)
-    state = state.at_commit(table, _described_commit(table, intended, write))
+    state = state.at_commit(table, _described_commit(table, intended.table, write))
     if any(each.may_change_layout for each in others):  # the next pass will not find it among the new commits
         state = state.with_unsent_layout()
     if (altered := _altered_records(table, records, intended, write, keys, commands)) is None:
@@ -51,7 +52,7 @@ def confirm(
     return Confirmation(state.with_altered_rows(tally_with(records, intended, altered)), altered)
 
 
-def _described_commit(table: TableView, intended: State, write: LoggedCommit) -> Commit:
+def _described_commit(table: TableView, intended: TablePosition, write: LoggedCommit) -> Commit:
     """Return the latest commit of the table that the new records describe, after which the next pass looks for edits.
 
     Starting from the version that the pass has read, this skips the sync's own write and commits that change no rows, so that the
@@ -77,11 +78,10 @@ def _altered_records(
     The version before the write may be unreadable even if the written one is not. It is as old as the table's previous commit,
     and so can be beyond the retention. The written rows are then compared with the records alone.
     """
-    intention, subject = (
-        intended.intention,
-        f"Cannot compare version {write.commit.version} of {table.name.shown} with the one before",
-    )
-    if intention and try_read(lambda: is_as_intended(records.evaluator, table, write, intention, intended.key, keys), subject):
+    intention = intended.intention
+    assert intention is not None
+    subject = f"Cannot compare version {write.commit.version} of {table.name.shown} with the one before"
+    if try_read(lambda: is_as_intended(records.evaluator, table, write, intention, intended.table.key, keys), subject):
         return None
     logger.info("Comparing all rows of %s to check version %d", table.name.shown, write.commit.version)
     altered = try_read(lambda: compare_versions(table, records, intended, write.commit.version, reads_earlier=True), subject)

@@ -71,7 +71,7 @@ def carry_out(exchange: Exchange, state: State, supervisor: Supervisor) -> State
     if (confirmed := write(plan, decisions, composed, replacement, state, log.reports)) is None:
         return None
     supervisor.renew()
-    if confirmed.pending_layout:
+    if confirmed.layout.pending_layout:
         confirmed = finish_layout(observed, confirmed)
     if plan.alteration:
         confirmed = altering.add_parts(plan, confirmed, log)

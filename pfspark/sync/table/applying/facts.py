@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from datetime import datetime
+from typing import NamedTuple
 
 from pfspark.query.syncs.sync_health import TableFacts, TableSum
 from pfspark.rules.row_decisions import Wait
@@ -24,33 +25,53 @@ def facts_after(plan: Plan, state: State, earlier: TableFacts) -> TableFacts:
     They equal the `earlier` ones if the pass has found nothing new, so that an idle pass has nothing to commit.
     """
     observed, tally = plan.observed, state.tally
-    rows = tally.rows if tally.table_rows is None else tally.table_rows
+    has_worked = state is not observed.state or earlier.passed_at is None  # an idle pass keeps the very state that it has read
+    keeps_name = not has_worked and earlier.key is not None  # jobs may spell it differently
     # A table that only sends never learns that a conflict has ended, so the other sites must report it.
-    conflicts = None if tally.conflicts and not plan.may_write and earlier.round is None else tally.conflicts
-    counts = {"rows": rows, "conflicts": conflicts, "sum": _sum(plan, state)}
-    facts = earlier.model_copy(update=counts | {"is_dropped": False, "can_be_awaited": True})
-    # A pass that finds nothing to do returns the very state object that it has observed.
-    if has_worked := state is not observed.state or facts.passed_at is None:
-        facts = facts.model_copy(update={"passed_at": from_micros(state.step)})
-    if has_worked or facts.key is None:  # jobs may spell the name differently, which must not make an idle pass commit
-        key = [each.name for each in state.table_schema if each.name.lower() in state.key]
-        facts = facts.model_copy(update={"name": observed.request.name.shown, "key": key})
-    if not plan.may_write:
-        return facts.model_copy(update={"folder": observed.listing.folder.id}) if has_worked else facts
-    listing, snapshot = observed.listing, observed.lookup.snapshot
-    assert snapshot is not None
-    # `arrived` changes whenever changes from another site arrive, or become complete.
-    arrived = digest(
-        [(each.manifest.id, each.is_complete) for each in listing.all_sets if each.manifest.store != listing.folder.store]
+    only_sends = not plan.may_write and earlier.round is None
+    lag = _lag(plan, state, earlier, has_worked=has_worked)
+    return TableFacts(
+        pair=earlier.pair,
+        name=earlier.name if keeps_name else observed.request.name.shown,
+        key=[each.name for each in state.table.table_schema if each.name.lower() in state.table.key],
+        passed_at=from_micros(state.step) if has_worked else earlier.passed_at,
+        rows=tally.rows if tally.table_rows is None else tally.table_rows,
+        conflicts=None if tally.conflicts and only_sends else tally.conflicts,
+        sum=_sum(plan, state),
+        folder=lag.folder,
+        arrived=lag.arrived,
+        round=lag.round,
+        behind_since=lag.behind_since,
+        can_be_awaited=True,
+        checksum=earlier.checksum,
+        verified_at=earlier.verified_at,
+        unequal_basis=earlier.unequal_basis,
+        differences=earlier.differences,
     )
-    if facts.arrived == arrived and not has_worked:
-        return facts
+
+
+class _Lag(NamedTuple):
+    """The `TableFacts` that say how far the table has come in its folder."""
+
+    folder: str
+    arrived: str
+    round: int | None
+    behind_since: datetime | None
+
+
+def _lag(plan: Plan, state: State, earlier: TableFacts, *, has_worked: bool) -> _Lag:
+    """Return the table's lag, which changes only if the pass may write it, and has had work or has seen new arrivals."""
+    listing, snapshot = plan.observed.listing, plan.observed.lookup.snapshot
+    of_others = (each for each in listing.all_sets if each.manifest.store != listing.folder.store)
+    arrived = digest([(each.manifest.id, each.is_complete) for each in of_others])
+    if not (plan.may_write and (has_worked or arrived != earlier.arrived)):
+        return _Lag(listing.folder.id if has_worked else earlier.folder, earlier.arrived, earlier.round, earlier.behind_since)
     # The table is behind by the received changes that cannot be applied yet, and by the keys that wait to be written.
     behind = _commit_times(plan.arrivals.waiting)
-    if state.notices and tally.waiting.get(Wait.WRITE):  # the records do not say which change set each of these keys is from
+    if state.summary.row_notices and state.tally.waiting.get(Wait.WRITE):  # no record says which change set a key is from
         behind += [earlier.behind_since] if earlier.behind_since else _commit_times(plan.arrivals.ready)
-    position = {"arrived": arrived, "folder": listing.folder.id, "round": snapshot.row.round}
-    return facts.model_copy(update=position | {"behind_since": min(behind, default=None)})
+    assert snapshot is not None
+    return _Lag(listing.folder.id, arrived, snapshot.row.round, min(behind, default=None))
 
 
 def _sum(plan: Plan, state: State) -> TableSum | None:
@@ -60,9 +81,9 @@ def _sum(plan: Plan, state: State) -> TableSum | None:
     """
     if (checksum := state.tally.checksum) is None:
         return None
-    is_comparable = not (state.superseding or (state.tally.has_waiting_keys and plan.has_mixed_columns))
-    applied = state.applied if is_comparable and state.cursors else ""
-    return TableSum(applied=applied, rows=checksum.rows, hashes=f"{checksum.hashes % 2**64:016x}", writer=state.writer)
+    is_comparable = not (state.folder.superseding or (state.tally.has_waiting_keys and plan.has_mixed_columns))
+    applied = state.folder.applied if is_comparable and state.folder.cursors else ""
+    return TableSum(applied=applied, rows=checksum.rows, hashes=f"{checksum.hashes % 2**64:016x}", writer=state.folder.writer)
 
 
 def _commit_times(manifests: Iterable[Manifest]) -> list[datetime]:

@@ -7,7 +7,6 @@ from collections.abc import Mapping, Sequence
 from pfspark.rules import row_decisions, row_totals
 from pfspark.rules.change_sets import START
 from pfspark.rules.row_decisions import Allowed, Wait
-from pfspark.storage.delta import local_files
 from pfspark.sync.table.applying import removed_edits
 from pfspark.sync.table.applying.sending import has_change_set
 from pfspark.sync.table.comparing.decisions import Decisions
@@ -16,7 +15,8 @@ from pfspark.sync.table.life.observation import Observation, Rebuild
 from pfspark.sync.table.notices import Notice
 from pfspark.sync.table.planning.plan import Plan
 from pfspark.sync.table.rows.checksums import Checksum
-from pfspark.sync.table.state.pass_state import State, Tally, UnsentRebuild, next_step
+from pfspark.sync.table.state.parts import FolderPosition, LayoutProgress, PassSummary, TablePosition, Tally, UnsentRebuild
+from pfspark.sync.table.state.pass_state import State, next_step
 
 
 def next_state(plan: Plan, decisions: Decisions, held: Held, notices: Sequence[Notice]) -> State:
@@ -26,47 +26,14 @@ def next_state(plan: Plan, decisions: Decisions, held: Held, notices: Sequence[N
     It also keeps the `notices` for the user, which later passes repeat for as long as nothing changes.
     """
     totals, observed = decisions.totals, plan.observed
-    last, table = observed.state, observed.table
-    earlier = [each for each in (last, observed.former_state) if each]
-    sends_deletions = observed.options.allowed_to_send is Allowed.ROWS_AND_DELETIONS
     tally = _tally(decisions, *_sums_before(observed))
     state = State(
-        step=next_step(max((each.step for each in observed.records.states), default=0)),
+        table=_table_position(plan, decisions, held, tally),
+        folder=_folder_position(plan, _cursors(plan, has_change_set(plan, decisions, held))),
+        layout=_layout_progress(plan),
+        summary=_summary(plan, decisions, held, tally, notices),
         tally=tally,
-        detail=table.detail if table else None,
-        table_id=table.detail.id if table else None,
-        commit=table.commit if table else None,
-        stamp=local_files.commit_stamp(table.detail.location, table.commit.version) if table else "",
-        marker=last.marker if last else None,
-        padded_columns=table.padded_columns if table else None,
-        inherited=_inherited(plan),
-        altering=last.altering if last else {},
-        is_copy=plan.is_copy,
-        has_unsent_layout=plan.unsent_layout != plan.new_layout if table else None,
-        columns=(table.schema if table else plan.columns.schema).jsonValue(),
-        key=plan.columns.key,
-        writer=plan.writer.label,
-        incarnation=observed.incarnation,
-        cursors=(cursors := _cursors(plan, has_change_set(plan, decisions, held))),
-        tokens=_tokens(plan, cursors),
-        superseding=_superseding(plan, cursors),
-        generation=observed.listing.generation,
-        folder=observed.listing.folder.id,
-        announcer=None if observed.announcer == observed.request.pair else observed.announcer,
-        settled_ranges=[*observed.listing.settled],
-        summaries={**observed.listing.summaries},
-        past_gaps=[each.id for each in plan.arrivals.past_gaps] if plan.reads_others or not last else last.past_gaps,
-        options=plan.options_digest,
-        searched_sets=observed.listing.digest if totals.unavailable else "",
-        held=[*held.by_direction],
-        rows_before_hold=_rows_before_hold(plan, held, tally),
-        removed_edits=removed_edits.after_pass(plan, decisions),
-        has_lost_rows=held.has_lost_rows and tally.waiting[Wait.SEND] > 0,
-        unsent_rebuild=_unsent_rebuild(observed.rebuild, held, tally),
-        sends_deletions=sends_deletions or any(each.sends_deletions for each in earlier),
-        is_feed_advised=any(each.is_feed_advised for each in earlier) or bool(table and plan.columns.key and not table.has_feed),
-        known=decisions.known_rows + totals.shown_edits + totals.written,
-        notices=[each.stored for each in notices],
+        step=next_step(max((each.step for each in observed.records.states), default=0)),
     )
     if plan.alteration:
         state = state.about_to_alter(plan.alteration.inherited, plan.alteration.changes)
@@ -76,7 +43,65 @@ def next_state(plan: Plan, decisions: Decisions, held: Held, notices: Sequence[N
         return state
     if received := decisions.inputs.reader.first_copy:
         return state.with_first_copy(received.writer, received.number, decisions.shared, received.columns)
-    return state.with_first_copy(plan.writer.label, plan.writer.number, decisions.shared, state.columns)
+    return state.with_first_copy(plan.writer.label, plan.writer.number, decisions.shared, state.table.columns)
+
+
+def _table_position(plan: Plan, decisions: Decisions, held: Held, tally: Tally) -> TablePosition:
+    """Return the version of the table that the pass has read, and what it leaves unsent of that."""
+    last, table = plan.observed.state, plan.observed.table
+    position = TablePosition(
+        columns=(table.schema if table else plan.columns.schema).jsonValue(),
+        key=plan.columns.key,
+        marker=last.table.marker if last else None,
+        detail=table.detail if table else None,
+        padded_columns=table.padded_columns if table else None,
+        removed_edits=removed_edits.after_pass(plan, decisions),
+        has_lost_rows=held.has_lost_rows and tally.waiting[Wait.SEND] > 0,
+        unsent_rebuild=_unsent_rebuild(plan.observed.rebuild, held, tally),
+    )
+    return position.at_commit(table, table.commit) if table else position
+
+
+def _folder_position(plan: Plan, cursors: dict[str, int]) -> FolderPosition:
+    """Return the position in the folder that goes with the new `cursors`."""
+    observed, listing, last = plan.observed, plan.observed.listing, plan.observed.state
+    return FolderPosition(
+        writer=plan.writer.label,
+        incarnation=observed.incarnation,
+        cursors=cursors,
+        tokens=_tokens(plan, cursors),
+        superseding=_superseding(plan, cursors),
+        generation=listing.generation,
+        id=listing.folder.id,
+        announcer=None if observed.announcer == observed.request.pair else observed.announcer,
+        settled_ranges=[*listing.settled],
+        summaries={**listing.summaries},
+        past_gaps=[each.id for each in plan.arrivals.past_gaps] if plan.reads_others or not last else last.folder.past_gaps,
+    )
+
+
+def _layout_progress(plan: Plan) -> LayoutProgress:
+    last = plan.observed.state
+    return LayoutProgress(
+        inherited=_inherited(plan),
+        altering=last.layout.altering if last else {},
+        is_copy=plan.is_copy,
+        has_unsent_layout=plan.unsent_layout != plan.new_layout if plan.observed.table else None,
+    )
+
+
+def _summary(plan: Plan, decisions: Decisions, held: Held, tally: Tally, notices: Sequence[Notice]) -> PassSummary:
+    observed, totals = plan.observed, decisions.totals
+    has_sent_deletions = any(each.summary.sends_deletions for each in (observed.state, observed.former_state) if each)
+    return PassSummary(
+        options=plan.options_digest,
+        searched_sets=observed.listing.digest if totals.unavailable else "",
+        held=[*held.by_direction],
+        rows_before_hold=_rows_before_hold(plan, held, tally),
+        sends_deletions=has_sent_deletions or observed.options.allowed_to_send is Allowed.ROWS_AND_DELETIONS,
+        known=decisions.known_rows + totals.shown_edits + totals.written,
+        notices=[Notice(each.text, rows=each.rows, kind=each.kind) for each in notices],  # as they are read again
+    )
 
 
 def _inherited(plan: Plan) -> dict[str, str] | None:
@@ -86,8 +111,8 @@ def _inherited(plan: Plan) -> dict[str, str] | None:
     carried from state to state, and change only if the table follows an ALTER. They are None while the layout is unknown.
     """
     last, listing = plan.observed.state, plan.observed.listing
-    if last and last.inherited is not None:
-        return last.inherited
+    if last and last.layout.inherited is not None:
+        return last.layout.inherited
     layout = listing.layout or plan.new_layout
     return layout.digests() if layout else None
 
@@ -99,7 +124,7 @@ def _rows_before_hold(plan: Plan, held: Held, tally: Tally) -> dict[Wait, int]:
     """
     last, options = plan.observed.state, plan.observed.options
     is_reviewed = {Wait.SEND: options.sends and options.delete, Wait.WRITE: plan.may_write and options.delete}
-    earlier = last.rows_before_hold if last else {}
+    earlier = last.summary.rows_before_hold if last else {}
     kept = {direction: rows for direction, rows in earlier.items() if tally.waiting[direction] and not is_reviewed[direction]}
     return kept | {direction: each.rows_before for direction, each in held.by_direction.items()}
 
@@ -135,7 +160,7 @@ def _superseding(plan: Plan, cursors: Mapping[str, int]) -> dict[str, int]:
     Until the table reaches them, it may have neither version of such a row.
     """
     last, listing = plan.observed.state, plan.observed.listing
-    numbers = [*(last.superseding.items() if last else ())]
+    numbers = [*(last.folder.superseding.items() if last else ())]
     numbers += (item for each in plan.incoming for item in (each.superseded_by or {}).items())
     return {writer: cn for writer, cn in listing.still_arriving(numbers).items() if cursors.get(writer, START) < cn}
 
@@ -143,7 +168,7 @@ def _superseding(plan: Plan, cursors: Mapping[str, int]) -> dict[str, int]:
 def _tokens(plan: Plan, cursors: Mapping[str, int]) -> dict[str, str]:
     """Return the token of the pass at each of the new `cursors`, as far as it is known."""
     observed, writer = plan.observed, plan.writer
-    earlier = observed.state.tokens if observed.state else {}
+    earlier = observed.state.folder.tokens if observed.state else {}
     known = {(each, observed.cursors.get(each)): token for each, token in earlier.items()}
     known |= {(each.writer, each.number): each.token for each in plan.incoming}
     known[writer.label, writer.number] = writer.chain[-1].token if writer.chain else ""

@@ -47,7 +47,7 @@ def after_pass(plan: Plan, decisions: Decisions) -> list[tuple[int, int]]:
         return []
     if (unsent := find_unsent_commits(observed, table)) is None:
         state = observed.state or observed.former_state
-        if (overwrite := state and state.unsent_rebuild) and overwrite.follows_edits and overwrite.first_version:
+        if (overwrite := state and state.table.unsent_rebuild) and overwrite.follows_edits and overwrite.first_version:
             _warn(table, overwrite.first_version - 1, "its history no longer tells them")
         return []
     overwrites = {each.commit.version for each in unsent.commits if table.is_overwritten_by(each)}
@@ -58,8 +58,8 @@ def after_pass(plan: Plan, decisions: Decisions) -> list[tuple[int, int]]:
 def repeat(observed: Observation, state: State) -> None:
     """Make the `removed_edits` of a state again, one series in each commit, and store that they are done."""
     require_current(observed)
-    for before, after in state.removed_edits:
-        table = read_written_table(observed, state)
+    for before, after in state.table.removed_edits:
+        table = read_written_table(observed, state.table)
         try:
             overtaken = try_read(partial(_repeat_span, observed, table, before, after), "Cannot repeat the removed edits")
         except RefusedError as error:
@@ -73,7 +73,7 @@ def repeat(observed: Observation, state: State) -> None:
 def _repeat_span(observed: Observation, table: TableView, before: int, after: int) -> int:
     """Make the edits between two versions again, and return the number of those that later changes have overtaken."""
     assert observed.state is not None
-    evaluator, key = observed.lookup.evaluator, observed.state.key
+    evaluator, key = observed.lookup.evaluator, observed.state.table.key
     earlier, later, present = (_keyed_rows(table, key, each) for each in (before, after, None))
     first, second, third = (
         lazy(each.select("key", "hash"), ROWS, table.estimated_rows).node for each in (earlier, later, present)

@@ -29,6 +29,7 @@ from pfspark.sync.table.life.observation import Observation
 from pfspark.sync.table.notices import Kind, Notice, PassLog
 from pfspark.sync.table.planning.plan import Plan
 from pfspark.sync.table.remedies import as_problem, keep_replicating
+from pfspark.sync.table.state.parts import FolderPosition
 from pfspark.sync.table.state.pass_state import State
 
 logger = logging.getLogger(__name__)
@@ -63,15 +64,14 @@ def standing_notices(plan: Plan, state: State | None) -> Iterator[Notice]:
         yield from _edits_of_receiver(plan.observed, state)
     yield from _folder_notices(plan)
     if state:
-        yield from _missing_successors(plan, state) if plan.may_write else ()
-        stored = [*state.notices, *(state.layout_notices if plan.may_write else ())]
-        yield from (Notice(text, rows=rows) for text, rows in stored)
+        yield from _missing_successors(plan, state.folder) if plan.may_write else ()
+        yield from state.summary.notices if plan.may_write else state.summary.row_notices
 
 
 def _edits_of_receiver(observed: Observation, state: State) -> Iterator[Notice]:
     """Yield a notice if users have changed a table that this site has only ever received, and this call does not send."""
     request, edits = observed.request, state.tally.waiting.get(Wait.SEND)
-    writers = (*state.cursors, *(state.generation.seen if state.generation else ()))
+    writers = (*state.folder.cursors, *(state.folder.generation.seen if state.folder.generation else ()))
     has_sent = request.store.name in map(generations.store_of, writers)
     if edits and not (observed.options.sends or has_sent):
         cause = f"users have changed {counted(edits, 'row')} here, but this site has only ever received it"
@@ -79,9 +79,9 @@ def _edits_of_receiver(observed: Observation, state: State) -> Iterator[Notice]:
         yield Notice(cause, f"To discard their changes, {refill}. To send them, {send}", edits, Kind.EDITED_COPY)
 
 
-def _missing_successors(plan: Plan, state: State) -> Iterator[Notice]:
+def _missing_successors(plan: Plan, position: FolderPosition) -> Iterator[Notice]:
     """Yield a notice if the table has got pruned change sets, but not yet the versions that supersede their missing rows."""
-    if stores := " and ".join(sorted({*map(generations.store_of, state.superseding)})):
+    if stores := " and ".join(sorted({*map(generations.store_of, position.superseding)})):
         cause = f"it may lack rows that site {stores} has changed, because those changes have not arrived"
         yield Notice(cause, keep_replicating(plan.observed.request.commands))
 

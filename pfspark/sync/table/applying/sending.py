@@ -125,8 +125,8 @@ def _undo_advice(observed: Observation, deletions: int) -> Iterator[str]:
     version of the table already lacks the held rows.
     """
     state, table = observed.state, observed.table
-    if deletions and table and state and state.commit and Wait.SEND not in state.held and observed.user_commits:
+    if deletions and table and state and state.table.commit and Wait.SEND not in state.summary.held and observed.user_commits:
         yield (
             f"Deleted {counted(deletions, 'row')}. To undo all changes since the last pass, including those that arrive from "
-            f"other sites, run `{restore_statements(table, state.commit)}`."
+            f"other sites, run `{restore_statements(table, state.table.commit)}`."
         )

@@ -29,12 +29,12 @@ from pfspark.sync.table.delta.history import Match
 from pfspark.sync.table.life.observation import Observation
 from pfspark.sync.table.notices import Notice
 from pfspark.sync.table.remedies import Commands, keep_replicating
-from pfspark.sync.table.state.pass_state import UnsentRebuild
+from pfspark.sync.table.state.parts import UnsentRebuild
 
 
 def own_fork(observed: Observation) -> Fork | None:
     """Return a fork among the change sets that this table has sent, if there is one."""
-    label = observed.state and observed.state.writer
+    label = observed.state and observed.state.folder.writer
     is_own = (each for each in observed.listing.forks if each.writer == label or each.sets[0].source == observed.source)
     return next(is_own, None)
 
@@ -88,13 +88,13 @@ def _remember_overwrite(observed: Observation, withdrawn: Sequence[Manifest], ke
     """Store a withdrawn overwrite as unsent if the other branch has a rival, to whose rows it must not be added."""
     state, overwrites = observed.state, [each.overwrite for each in withdrawn if each.overwrite and not each.key]
     is_stored = state in observed.records.states
-    if state and is_stored and not state.unsent_rebuild and overwrites and any(each.overwrite for each in kept):
+    if state and is_stored and not state.table.unsent_rebuild and overwrites and any(each.overwrite for each in kept):
         observed.records.append(state.with_unsent(UnsentRebuild(micros=max(each.micros for each in overwrites))))
 
 
 def _is_in_table(observed: Observation, fork: Fork, branch: Sequence[Manifest]) -> bool:
     """Return whether the table has the edits of a branch, according to its state or else to its history."""
-    table, token, last = observed.table, observed.state and observed.state.tokens.get(fork.writer), branch[-1].commit
+    table, token, last = observed.table, observed.state and observed.state.folder.tokens.get(fork.writer), branch[-1].commit
     if token in {link.token for each in branch for link in fork.links_of(each)}:
         return True
     return table is not None and table.with_history_of(last).history.match(last) is Match.SAME

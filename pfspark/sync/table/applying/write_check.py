@@ -27,6 +27,8 @@ def is_as_intended(
     checksums before and after the commit are compared.
     """
     version, added, removed = write.commit.version, intention.added, intention.removed
+    if added is None:
+        return False
     if removed is None:
         return sized_checksums(evaluator, [table.hashes(version)], added.rows) == [added]
     if log_files.attempt(table, lambda: _files_match(evaluator, table, write, added, removed)):

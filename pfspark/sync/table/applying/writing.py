@@ -33,6 +33,7 @@ from pfspark.sync.table.rows.checksums import Checksum
 from pfspark.sync.table.rows.key_filter import ALL_KEYS, KeyFilter
 from pfspark.sync.table.rows.packed_rows import PackedRows
 from pfspark.sync.table.state.commit_notes import CommitNote
+from pfspark.sync.table.state.parts import TablePosition
 from pfspark.sync.table.state.pass_state import Intention, State
 from pfspark.sync.table.state.records import Records
 
@@ -105,7 +106,7 @@ def write(
     if keeps_rows:
         _append_records(observed.records, decisions, state, batches)
         return state
-    marker, intention = request.marker(state.step, state.generation), _intention(decisions, table)
+    marker, intention = request.marker(state.step, state.folder.generation), _intention(decisions, table)
     intended = state.intending(intention, marker)
     _append_records(observed.records, decisions, intended, batches)
     reports.progress(0, amount)
@@ -120,7 +121,7 @@ def write(
     written = (
         table.with_latest_history() if table and observed.table else TableView.read(request.store.tables.spark, request.name)
     )
-    written = written.with_history_from(state.commit.version if state.commit else intention.after)
+    written = written.with_history_from(state.table.commit.version if state.table.commit else intention.after)
     return _append_confirmation(observed, written, intended, decisions.inputs.keys)
 
 
@@ -143,17 +144,17 @@ def finish_layout(observed: Observation, state: State) -> State:
     Warn about each part that cannot be set. Then store and return a state that has nothing pending. Raise TableChangedError if
     another table has taken the name meanwhile.
     """
-    assert state.pending_layout is not None
-    table = read_written_table(observed, state)
-    for each in layout_changes.apply_layout(table, state.pending_layout, state.table_schema):
+    assert state.layout.pending_layout is not None
+    table = read_written_table(observed, state.table)
+    for each in layout_changes.apply_layout(table, state.layout.pending_layout, state.table.table_schema):
         advise_omission(table.name, each)
     return store_altered(observed, state.with_layout_finished())
 
 
-def read_written_table(observed: Observation, state: State) -> TableView:
-    """Open the table that a `state` describes again. Raise TableChangedError if another table has taken its name."""
+def read_written_table(observed: Observation, position: TablePosition) -> TableView:
+    """Open the table that a `position` describes again. Raise TableChangedError if another table has taken its name."""
     table = TableView.read(observed.request.store.tables.spark, observed.request.name)
-    if table.detail.id != state.table_id:
+    if table.detail.id != position.table_id:
         raise TableChangedError
     return table
 
@@ -161,22 +162,22 @@ def read_written_table(observed: Observation, state: State) -> TableView:
 def store_altered(observed: Observation, state: State) -> State:
     """Store and return the `state` that follows ALTER statements, moved past them if the next pass need not examine them."""
     altered = TableView.read(observed.request.store.tables.spark, observed.request.name)
-    altered = altered.with_history_from(state.commit.version) if state.commit else altered
+    altered = altered.with_history_from(state.table.commit.version) if state.table.commit else altered
     altered.sync_to_disk()
-    finished = state.at_latest_commit(altered) if _has_only_new_layout(altered, state) else state
+    finished = state.at_latest_commit(altered) if _has_only_new_layout(altered, state.table) else state
     observed.records.append(finished)
     return finished
 
 
-def _has_only_new_layout(table: TableView, state: State) -> bool:
-    """Return whether the table's log continues `state` with commits that have changed neither a value nor the columns."""
-    if not (state.commit and table.detail.id == state.table_id and table.history.has_exactly(state.commit)):
+def _has_only_new_layout(table: TableView, position: TablePosition) -> bool:
+    """Return whether the table's log continues `position` with commits that have changed neither a value nor the columns."""
+    if not (position.commit and table.detail.id == position.table_id and table.history.has_exactly(position.commit)):
         return False
-    commits = table.history.after(state.commit.version)
+    commits = table.history.after(position.commit.version)
     may_have_retyped = any(each.operation.startswith("CHANGE COLUMN") for each in commits)
-    if any(each.changes_rows for each in commits) or (may_have_retyped and table.padded_columns != state.padded_columns):
+    if any(each.changes_rows for each in commits) or (may_have_retyped and table.padded_columns != position.padded_columns):
         return False
-    return table.schema == state.table_schema  # a user may have added a column, which the next pass must announce
+    return table.schema == position.table_schema  # a user may have added a column, which the next pass must announce
 
 
 def prepare_creation(plan: Plan) -> None:
@@ -247,7 +248,7 @@ def _append_confirmation(observed: Observation, table: TableView, intended: Stat
     its history does not show the marker. In the latter case the state stays intended, but notes that the write was made.
     """
     records = observed.records
-    if (commit := table.history.marked(intended.marker)) is None:
+    if (commit := table.history.marked(intended.table.marker)) is None:
         logger.warning(
             "The history of table %s does not show the write of pfspark, so all rows are compared. To check the result, %s.",
             table.name.shown, observed.request.commands.repeat("--verify"),

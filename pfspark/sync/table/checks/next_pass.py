@@ -36,7 +36,7 @@ def next_pass(observed: Observation) -> Plan:
     ruling = rule_on_table(observed, equals_replicated)
     observed = ruling.observed
     request, state, listing = observed.request, observed.state, observed.listing
-    if not (observed.table and state and state.generation == listing.generation):
+    if not (observed.table and state and state.folder.generation == listing.generation):
         raise _not_verifiable(request, "it has not been paired with the replicated rows")
     # A rebuild that this site's options will never send is damage like any other.
     stays_unsent = ruling.action is Action.REFUSE and ruling.facts.change is Change.REBUILT
@@ -44,7 +44,9 @@ def next_pass(observed: Observation) -> Plan:
         raise _not_verifiable(request, "it was rebuilt or replaced, here or at another site")
     folder = {"org": listing.folder.org, "store": listing.folder.store, "folder": listing.folder.id}
     # The `backfill_array` lists the changes that this site lacks. If some are lost for good, waiting would not help.
-    is_awaiting_batches = not listing.has_all_versions(state.cursors) and observed.lookup.exists("backfill_array", **folder)
+    is_awaiting_batches = not listing.has_all_versions(state.folder.cursors) and observed.lookup.exists(
+        "backfill_array", **folder
+    )
     if is_awaiting_batches and not listing.stores_with_lost_changes():
         raise _not_verifiable(request, "some of the replicated rows are still on their way")
     # A pruned change set lacks the rows that later ones have replaced or deleted, and the lake may not have heard of those.

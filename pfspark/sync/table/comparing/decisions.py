@@ -29,7 +29,7 @@ from pfspark.sync.table.planning.plan import Plan
 from pfspark.sync.table.rows.checksums import Checksum
 from pfspark.sync.table.rows.row_identity import RowIdentity
 from pfspark.sync.table.rows.sizing import is_bulk, lazy
-from pfspark.sync.table.state.pass_state import Tally
+from pfspark.sync.table.state.parts import Tally
 
 
 class Subject(NamedTuple):

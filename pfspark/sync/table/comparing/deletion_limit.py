@@ -30,7 +30,7 @@ from pfspark.sync.table.comparing.lost_rows import NO_KEYS, Damage, deleted_sinc
 from pfspark.sync.table.comparing.overwritten_rows import written_by
 from pfspark.sync.table.life import Loss, verdicts
 from pfspark.sync.table.life.observation import Observation, Rebuild
-from pfspark.sync.table.state.pass_state import State, UnsentRebuild
+from pfspark.sync.table.state.parts import UnsentRebuild
 
 _INSEPARABLE = (
     "the rejected overwrite is too old to tell its rows from other edits. Approve it, or discard all of these with --refill"
@@ -43,7 +43,7 @@ class Limit(NamedTuple):
     Attributes:
         rows: The option `max_delete`.
         rebuild: The unsent rebuild or overwrite of the table, if any. `receives_rebuild` is whether it applies another site's.
-        state: The state of the last pass, which shows the earlier holds.
+        rows_before_hold: That of the last pass, which shows the earlier holds.
         path: The path of the folder, under which held deletions are listed.
         damage: Any loss of the table's rows, which is never sent without an approval.
     """
@@ -51,7 +51,7 @@ class Limit(NamedTuple):
     rows: int
     rebuild: Rebuild | None
     receives_rebuild: bool
-    state: State | None
+    rows_before_hold: Mapping[Wait, int]
     path: str
     damage: Damage | None
 
@@ -101,7 +101,7 @@ def require_valid_keys(decisions: Decisions, observed: Observation) -> None:
     """
     request, former = observed.request, observed.former_state
     loss = Loss(decisions.totals.invalid_rows, decisions.implied_rows)
-    is_wrong_key = loss.rows and former and former.key != decisions.subject.key  # a new key must identify every row
+    is_wrong_key = loss.rows and former and former.table.key != decisions.subject.key  # a new key must identify every row
     if observed.options.reseed and (is_wrong_key or loss.exceeds(observed.options.limit)):
         raise RefusedError(
             f"Table {request.name.shown} was not reseeded, because the key ({', '.join(decisions.subject.key)}) of "
@@ -121,40 +121,72 @@ def limit_deletions(decisions: Decisions, limit: Limit, holds: Holds) -> tuple[D
     if rebuild and not rebuild.is_sendable and decisions.mode.sends is not Allowed.NOTHING:
         decisions, held = _sending_nothing(decisions), replace(held, withholds_rows=True)
     sends_deletions = decisions.mode.sends is Allowed.ROWS_AND_DELETIONS
-    for direction in [Wait.WRITE] if rebuild and rebuild.is_counted else Wait:
-        decisions, held = _limit_direction(decisions, limit, held, direction, holds)
+    if rebuild is None or not (rebuild.is_counted or rebuild.unsent):
+        decisions, held = _limit_each_deletion(decisions, limit, held, Wait.SEND, holds)
+    elif rebuild.unsent and not rebuild.is_counted:
+        decisions, held = _limit_overwrite(decisions, limit, rebuild.unsent, holds) or (decisions, held)
+    decisions, held = _limit_each_deletion(decisions, limit, held, Wait.WRITE, holds)
     return decisions, replace(held, has_lost_rows=bool(limit.damage) and (Wait.SEND in held.by_direction or not sends_deletions))
 
 
-def _limit_direction(decisions: Decisions, limit: Limit, held: Held, direction: Wait, holds: Holds) -> tuple[Decisions, Held]:
-    """Apply the limit to the deletions that are sent, or to those that are received. Return updated `decisions` and `held`.
+class _Excess(NamedTuple):
+    """Deletions that need a verdict, as `Holds.review` returns them, with the `hold` that describes all of them."""
 
-    Both are unchanged if the deletions are within the limit and none was held before. Otherwise approved deletions go ahead,
-    rejected ones are undone, and the rest are held. Those that their own site has approved are exempt.
-    """
-    is_outgoing, evaluator, subject = direction is Wait.SEND, decisions.evaluator, decisions.subject
-    count = decisions.totals.deleted_rows if is_outgoing else decisions.totals.received_deletions
-    earlier, overwrite = holds.current.get(direction), limit.rebuild.unsent if is_outgoing and limit.rebuild else None
-    loss = _loss(decisions, limit, direction, count, earlier)
+    decisions: Decisions
+    reviewed: Relation
+    hold: Hold
+
+
+def _limit_each_deletion(decisions: Decisions, limit: Limit, held: Held, direction: Wait, holds: Holds) -> tuple[Decisions, Held]:
+    """Let the approved deletions of a direction go ahead, undo the rejected ones, and add the rest to those that are `held`."""
+    if (excess := _find_excess(decisions, limit, direction, holds)) is None:
+        return decisions, held
+    undecided, approved, rejected = (
+        decisions.evaluator.run(_with_verdict(excess.reviewed.node, verdict=each))
+        for each in (None, Command.APPROVE, Command.REJECT)
+    )
+    hold = {} if undecided.is_empty else {direction: excess.hold._replace(deletions=undecided.estimated_rows)}
+    held = replace(
+        held,
+        by_direction={**held.by_direction, **hold},
+        rows=held.rows.union(undecided),
+        sends_approved=held.sends_approved or (direction is Wait.SEND and not approved.is_empty),
+    )
+    return _decide_without_deletions(excess.decisions, direction, approved, rejected), held
+
+
+def _limit_overwrite(decisions: Decisions, limit: Limit, overwrite: UnsentRebuild, holds: Holds) -> tuple[Decisions, Held] | None:
+    """Send, undo or hold an overwrite as a whole. Return None if the limit does not concern it."""
+    earlier = holds.current.get(Wait.SEND)
     # The edits of other sites can bring all rows back. A rejection must still discard those that the overwrite has written.
-    if overwrite and earlier and not count and verdicts.on_overwrite(evaluator, overwrite, holds) is Command.REJECT:
+    has_all_rows_again = earlier is not None and not decisions.totals.deleted_rows
+    if earlier and has_all_rows_again and verdicts.on_overwrite(decisions.evaluator, overwrite, holds) is Command.REJECT:
         if undone := _undo_overwrite(decisions.materialized(), overwrite, NO_KEYS):
-            return undone, held
+            return undone, Held()
         entries = holds.listed.where(lambda column: column("direction") == str(Wait.SEND))
-        return _sending_nothing(decisions), _overwrite_held(Hold(earlier.count, _INSEPARABLE, loss.before), entries)
+        hold = Hold(earlier.count, _INSEPARABLE, _loss(decisions, limit, Wait.SEND, 0, earlier).before)
+        return _sending_nothing(decisions), _overwrite_held(hold, entries)
+    excess = _find_excess(decisions, limit, Wait.SEND, holds, overwrite)
+    return excess and _decide_overwrite(excess.decisions, overwrite, excess.reviewed, excess.hold, holds)
+
+
+def _find_excess(
+    decisions: Decisions, limit: Limit, direction: Wait, holds: Holds, overwrite: UnsentRebuild | None = None
+) -> _Excess | None:
+    """Return the deletions of a direction if they exceed the limit or were held before. Only then are they read."""
+    evaluator, earlier = decisions.evaluator, holds.current.get(direction)
+    count = decisions.totals.deleted_rows if direction is Wait.SEND else decisions.totals.received_deletions
+    loss = _loss(decisions, limit, direction, count, earlier)
     # Enough rows have come back to make the loss smaller than what was held, and no verdict (`holds.request`) is pending.
     is_filled_again = earlier is not None and loss.rows < earlier.count and not holds.request
     if not (limit.cause(direction, count, loss) or (count and earlier and not is_filled_again)):
-        return decisions, held
+        return None
     decisions = decisions.materialized()
-    # A rejection of the damage must not undo what users have deleted or updated since.
-    damage = limit.damage if is_outgoing and not (overwrite or loss.exceeds(limit.rows)) else None
-    # Without a key, a row that the other site has brought back is a new one, which a rejection would add to the held one.
-    are_paired = not (is_outgoing or subject.key) and decisions.totals.written
-    paired = evaluator.run(row_checks.replaced_by_equal_rows(decisions.rows.node)) if are_paired else NO_KEYS
-    exempt = deleted_since(damage, decisions) if damage else paired
-    if is_outgoing and decisions.mode.situation.is_recovery:
-        exempt = exempt.union(evaluator.run(row_recovery.repeated_deletions(decisions.inputs.records.node)))
+    if direction is Wait.SEND:
+        is_only_damage = not (overwrite or loss.exceeds(limit.rows))
+        paired, exempt = NO_KEYS, _exempt_from_sending(decisions, limit.damage if is_only_damage else None)
+    else:
+        paired = exempt = _replaced_by_equal_rows(decisions)
     deletions = _deletions(
         decisions.rows.node,
         exempt=exempt.node,
@@ -162,27 +194,29 @@ def _limit_direction(decisions: Decisions, limit: Limit, held: Held, direction: 
         direction=direction,
         statement=verdicts.overwrite_id(overwrite) if overwrite else None,
         path=limit.path,
-        name=subject.identity.name,
+        name=decisions.subject.identity.name,
     )
     reviewed = evaluator.run(holds.review(deletions))
     [totals] = evaluator.collect(_totals(reviewed.node)).to_pylist()
     # The new rows make up for the `paired` deletions too.
     loss = _loss(decisions, limit, direction, totals["limited"] + paired.estimated_rows, earlier)
-    if not (cause := limit.cause(direction, totals["limited"], loss) or (STILL_HELD if totals["were_held"] else None)):
-        return decisions, held
-    if overwrite:
-        return _decide_overwrite(decisions, overwrite, reviewed, Hold(reviewed.estimated_rows, cause, loss.before), holds)
-    undecided, approved, rejected = (
-        evaluator.run(_with_verdict(reviewed.node, verdict=each)) for each in (None, Command.APPROVE, Command.REJECT)
-    )
-    hold = {} if undecided.is_empty else {direction: Hold(undecided.estimated_rows, cause, loss.before)}
-    held = replace(
-        held,
-        by_direction={**held.by_direction, **hold},
-        rows=held.rows.union(undecided),
-        sends_approved=held.sends_approved or (is_outgoing and not approved.is_empty),
-    )
-    return _decide_without_deletions(decisions, direction, approved, rejected), held
+    cause = limit.cause(direction, totals["limited"], loss) or (STILL_HELD if totals["were_held"] else None)
+    return _Excess(decisions, reviewed, Hold(reviewed.estimated_rows, cause, loss.before)) if cause else None
+
+
+def _exempt_from_sending(decisions: Decisions, damage: Damage | None) -> Relation:
+    """Return the keys whose deletion needs no verdict: those of users since some `damage`, and those that were sent before."""
+    exempt = deleted_since(damage, decisions) if damage else NO_KEYS
+    if decisions.mode.situation.is_recovery:
+        return exempt.union(decisions.evaluator.run(row_recovery.repeated_deletions(decisions.inputs.records.node)))
+    return exempt
+
+
+def _replaced_by_equal_rows(decisions: Decisions) -> Relation:
+    """Return the deleted keys whose rows another site has brought back. Without a key, a rejection would double these."""
+    if decisions.subject.key or not decisions.totals.written:
+        return NO_KEYS
+    return decisions.evaluator.run(row_checks.replaced_by_equal_rows(decisions.rows.node))
 
 
 def _decide_overwrite(
@@ -240,15 +274,15 @@ def _loss(decisions: Decisions, limit: Limit, direction: Wait, deletions: int, e
     Those of another site's rebuild do not make up for the deletions of an `earlier` hold, whose rows only this site still has.
     While deletions are held, the size is the one at which the hold began.
     """
-    totals, state = decisions.totals, limit.state
+    totals = decisions.totals
     if direction is Wait.SEND:
         rows, inserted, is_rebuild = totals.rows_before, totals.sent_insertions, limit.rebuild is not None
     else:
         rows, inserted, is_rebuild = totals.rows_in_table, totals.written - totals.overwritten, limit.receives_rebuild
     # The rows that the pass has not compared, plus those that the compared keys had on the side that loses rows.
     before = decisions.untouched_rows + rows
-    if state and state.has_hold(direction):  # the rows that were inserted since then must not dilute the loss
-        before = state.rows_before_hold.get(direction, 0) or min(before, deletions)
+    if direction in limit.rows_before_hold:  # the rows that were inserted since then must not dilute the loss
+        before = limit.rows_before_hold[direction] or min(before, deletions)
     if earlier and direction is Wait.WRITE and is_rebuild:
         inserted = min(inserted, max(deletions - earlier.count, 0))
     return Loss(deletions - inserted if is_rebuild or not decisions.subject.key else deletions, before)

@@ -206,9 +206,9 @@ def _takes_equal_rows_for_new(plan: Plan) -> bool:
     observed, table, state = plan.observed, plan.observed.table, plan.observed.state
     if not (table and state and plan.situation is Situation.ROUTINE and observed.shows_all_edits):
         return False
-    if observed.options.delete or state.has_hold(Wait.SEND):
+    if observed.options.delete or Wait.SEND in state.summary.rows_before_hold:
         return False
-    return not (state.unsent_rebuild or any(map(table.is_overwritten_by, observed.user_commits)))
+    return not (state.table.unsent_rebuild or any(map(table.is_overwritten_by, observed.user_commits)))
 
 
 def _candidates(plan: Plan, synchronized: Relation | None) -> Candidates:

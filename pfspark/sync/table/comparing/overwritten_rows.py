@@ -14,7 +14,7 @@ from pfspark.sync.table.comparing.decisions import Decisions
 from pfspark.sync.table.delta.fallbacks import try_read
 from pfspark.sync.table.delta.view import TableView
 from pfspark.sync.table.rows.sizing import lazy
-from pfspark.sync.table.state.pass_state import UnsentRebuild
+from pfspark.sync.table.state.parts import UnsentRebuild
 
 
 def written_by(overwrite: UnsentRebuild, decisions: Decisions) -> Relation | None:

@@ -36,7 +36,7 @@ def without_withdrawn(plan: Plan, records: Relation, versions: Relation) -> Rela
     if not (observed.state and (numbers := observed.listing.withdrawn_from(observed.cursors))):
         return records
     # A reset or a refill gives the table another writer.
-    own = {observed.state.writer, *(each.writer for each in observed.listing.complete if each.source == observed.source)}
+    own = {observed.state.folder.writer, *(each.writer for each in observed.listing.complete if each.source == observed.source)}
     ranges = ({"origin": each, "above": above, "is_own": each in own} for each, above in numbers.items())
     withdrawn, has_key = Relation.of(ranges, row_recovery.WITHDRAWN).node, bool(plan.columns.key)
     return observed.lookup.evaluator.run(

@@ -113,7 +113,7 @@ def _interrupted_layout(observed: Observation) -> Layout | None:
     choose again.
     """
     abandoned = observed.progress.abandoned
-    return abandoned.pending_layout if abandoned and abandoned.generation == observed.listing.generation else None
+    return abandoned.layout.pending_layout if abandoned and abandoned.folder.generation == observed.listing.generation else None
 
 
 def _inherited(observed: Observation, table: TableView, current: Layout) -> dict[str, str]:
@@ -125,7 +125,7 @@ def _inherited(observed: Observation, table: TableView, current: Layout) -> dict
     state = observed.former_state
     if state and _is_redefined(observed, table):
         return {}
-    if state and (inherited := state.inherited_by(current)) is not None:
+    if state and (inherited := state.layout.inherited_by(current)) is not None:
         return inherited
     return next((each.former_layout for each in observed.listing.complete if each.former_layout is not None), {})
 
@@ -133,10 +133,10 @@ def _inherited(observed: Observation, table: TableView, current: Layout) -> dict
 def _is_redefined(observed: Observation, table: TableView) -> bool:
     """Return whether the table was created again or replaced, as with CREATE OR REPLACE, since it was last synchronized."""
     state = observed.former_state
-    assert state is not None and state.commit is not None
-    commits = table.history.after(state.commit.version)
+    assert state is not None and state.table.commit is not None
+    commits = table.history.after(state.table.commit.version)
     is_other = find_change(table, state, commits).change in (Change.RECREATED, Change.UNFILLED, Change.OCCUPIED)
-    return is_other or any(each.replaces_table for each in overwriting_commits(table, state, commits))
+    return is_other or any(each.replaces_table for each in overwriting_commits(table, state.table, commits))
 
 
 def review_replacement(observed: Observation, decisions: Decisions, replacement: Replacement, holds: Holds) -> Review | None:
@@ -177,7 +177,7 @@ def _replacing_store(observed: Observation) -> str:
     """Return the name of the site whose reseed or rebuild replaces this table, for messages, or else "another site"."""
     state, generation = observed.former_state, observed.listing.generation
     # A generation that is new to this table means a reseed, by its `founder`. Otherwise a rebuild was sent as edits.
-    if generation and not (state and state.generation == generation):
+    if generation and not (state and state.folder.generation == generation):
         return generations.store_of(generation.founder)
     return next((each.store for each in reversed(observed.listing.complete) if each.overwrite), "another site")
 
@@ -199,8 +199,8 @@ def _lost_rows(observed: Observation, decisions: Decisions, table: TableView, he
     evaluator, new_key = decisions.evaluator, decisions.subject.key
     state, generation, store = observed.former_state, observed.listing.generation, observed.request.store
     # Use the former key if the table's columns still suit it, or else the new key, or else none.
-    key = next((each for each in (state.key if state else new_key, new_key) if is_usable_key(table.schema, each)), ())
-    are_records_usable = state is not None and state.key == key and not follows_drop(state, generation)
+    key = next((each for each in (state.table.key if state else new_key, new_key) if is_usable_key(table.schema, each)), ())
+    are_records_usable = state is not None and state.table.key == key and not follows_drop(state, generation)
     records = row_decisions.current_records(observed.records.of_state(state if are_records_usable else None).node)
     if key:
         rows = lazy(table.hashed_rows(key), ROWS, table.estimated_rows).node
@@ -217,15 +217,19 @@ def _lost_rows(observed: Observation, decisions: Decisions, table: TableView, he
 
 def _seen_by_source(state: State | None, generation: Generation | None, store: str) -> Mapping[str, int]:
     """Return the number up to which the source has had the versions of each writer that this table's `state` knows."""
-    if state is None or generation is None or state.generation == generation:
-        return state.cursors if state else {}  # within one generation, the replicated rows include all that this table has had
-    if generation.number <= generations.order_of(state.generation)[0] + 1:
+    if state is None or generation is None or state.folder.generation == generation:
+        return (
+            state.folder.cursors if state else {}
+        )  # within one generation, the replicated rows include all that this table has had
+    if generation.number <= generations.order_of(state.folder.generation)[0] + 1:
         return generation.seen
     # This table has missed a reseed. The sites that have taken part since have settled their earlier rows, and are not listed.
     # A writer that this table knows is no sign of that, because each generation carries the older entries over.
-    known = {*state.cursors, *(state.generation.seen if state.generation else ())}
+    known = {*state.folder.cursors, *(state.folder.generation.seen if state.folder.generation else ())}
     settled = {generations.store_of(writer) for writer in generation.seen if writer not in known} - {store}
-    return {writer: cn for writer, cn in state.cursors.items() if generations.store_of(writer) in settled} | generation.seen
+    return {
+        writer: cn for writer, cn in state.folder.cursors.items() if generations.store_of(writer) in settled
+    } | generation.seen
 
 
 @rule(HELD)

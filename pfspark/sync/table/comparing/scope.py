@@ -78,7 +78,7 @@ def _shows_changed_rows(plan: Plan) -> bool:
     observed = plan.observed
     if plan.situation is not Situation.ROUTINE or not observed.shows_all_edits or observed.attempt.is_full:
         return False
-    if observed.state and observed.state.unsent_rebuild:  # an appended row may be one that the rebuild has removed
+    if observed.state and observed.state.table.unsent_rebuild:  # an appended row may be one that the rebuild has removed
         return False
     # An interrupted pass may have sent some of the appended rows already.
     if any(each.writer == plan.writer.label for each in plan.incoming):
@@ -138,7 +138,7 @@ def _revisits_waiting_keys(plan: Plan) -> bool:
     """
     state = plan.observed.state
     assert state is not None
-    return bool(state.notices) or state.options != plan.options_digest or state.tally.table_rows is None
+    return bool(state.summary.row_notices) or state.summary.options != plan.options_digest or state.tally.table_rows is None
 
 
 def _with_waiting_keys(plan: Plan, changed: Relation) -> Relation:

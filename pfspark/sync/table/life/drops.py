@@ -19,20 +19,20 @@ def announce_drop(observed: Observation) -> Generation:
     deleted from the folder with it.
     """
     state = observed.state
-    assert state is not None and state.commit is not None
+    assert state is not None and state.table.commit is not None
     generation = next_generation(observed).model_copy(update={"is_dropped": True})
     # This describes an empty set of changes. It is the first (`START`) of the new generation's sender (`founder`).
     manifest = Manifest(
-        format=format_for(state.key, generation),
+        format=format_for(state.table.key, generation),
         id=uuid.uuid4().hex,
         writer=generation.founder,
         previous=START,
         number=0,
         versions=0,
-        key=state.key,
-        columns=state.columns,
-        source=observed.request.source_of(state.table_id),
-        commit=state.commit,
+        key=state.table.key,
+        columns=state.table.columns,
+        source=observed.request.source_of(state.table.table_id),
+        commit=state.table.commit,
         generation=generation,
     )
     listing = observed.listing.at_least(generation)

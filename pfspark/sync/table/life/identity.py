@@ -17,7 +17,8 @@ from pfspark.sync.table.delta.history import LoggedCommit, Match
 from pfspark.sync.table.delta.view import TableView
 from pfspark.sync.table.life import Change
 from pfspark.sync.table.rows import columns
-from pfspark.sync.table.state.pass_state import State, UnsentRebuild
+from pfspark.sync.table.state.parts import TablePosition, UnsentRebuild
+from pfspark.sync.table.state.pass_state import State
 
 
 class Finding(NamedTuple):
@@ -50,10 +51,10 @@ def find_change(table: TableView | None, state: State, commits: Sequence[LoggedC
         return Finding(Change.DROPPED)
     if finding := _other_log(table, state, commits):
         return finding
-    if _has_lost_write(table, state):
+    if _has_lost_write(table, state.table):
         return Finding(Change.TORN, "has lost the last commit of the sync, as after a power failure")
     rebuild = _unsent_rebuild(table, state, commits)
-    if problem := _lost_column(table, state, commits):
+    if problem := _lost_column(table, state.table, commits):
         return Finding(Change.INCOMPATIBLE, problem, rebuild)
     if rebuild is None:
         return Finding(Change.NONE)
@@ -62,11 +63,13 @@ def find_change(table: TableView | None, state: State, commits: Sequence[LoggedC
 
 def _unsent_rebuild(table: TableView, state: State, commits: Sequence[LoggedCommit]) -> UnsentRebuild | None:
     """Return the last of the `commits` that has discarded all rows, or else the rebuild that `state` has left unsent."""
-    earlier = state.unsent_rebuild
-    if not (overwrites := overwriting_commits(table, state, commits)):
+    earlier = state.table.unsent_rebuild
+    if not (overwrites := overwriting_commits(table, state.table, commits)):
         return earlier
-    has_other_partitions = state.detail is not None and state.detail.partition_columns != table.detail.partition_columns
-    has_other_shape = has_other_partitions or table.schema != state.table_schema
+    has_other_partitions = (
+        state.table.detail is not None and state.table.detail.partition_columns != table.detail.partition_columns
+    )
+    has_other_shape = has_other_partitions or table.schema != state.table.table_schema
     redefines = has_other_shape or any(each.replaces_table for each in overwrites) or bool(earlier and earlier.redefines)
     last, first = overwrites[0].commit, overwrites[-1].commit
     if earlier and earlier.first_version is not None:
@@ -79,86 +82,85 @@ def _unsent_rebuild(table: TableView, state: State, commits: Sequence[LoggedComm
     )
 
 
-def overwriting_commits(table: TableView, state: State, commits: Iterable[LoggedCommit]) -> list[LoggedCommit]:
+def overwriting_commits(table: TableView, last: TablePosition, commits: Iterable[LoggedCommit]) -> list[LoggedCommit]:
     """Return the commits in which a user has discarded all rows, as with TRUNCATE. The sync's last write does not count."""
-    return [each for each in commits if table.is_overwritten_by(each) and not (each.marker and each.marker == state.marker)]
+    return [each for each in commits if table.is_overwritten_by(each) and not (each.marker and each.marker == last.marker)]
 
 
 def _other_log(table: TableView, state: State, commits: Sequence[LoggedCommit]) -> Finding | None:
     """Return None if the table's Delta log continues the one that the last pass saw, and otherwise what has replaced it."""
-    recorded = state.commit
+    recorded = state.table.commit
     assert recorded is not None
-    if table.detail.id != state.table_id:
+    if table.detail.id != state.table.table_id:
         if table.detail.properties.get(CREATED_BY) == creator_after(state):
             return Finding(Change.UNFILLED) if table.is_unwritten else _OCCUPIED
         # In open-source Delta, CREATE OR REPLACE continues the log under a new ID, and a RESTORE can bring the old one back.
         explains_id = any(each.replaces_table or each.operation == "RESTORE" for each in commits)
-        return None if explains_id and _match(table, state) is Match.SAME else RECREATED
+        return None if explains_id and _match(table, state.table) is Match.SAME else RECREATED
     if table.commit.version < recorded.version:
         sign = f"is at version {table.commit.version}, but was at version {recorded.version}"
-    elif _match(table, state) is Match.OTHER and not _has_lost_write(table, state):
+    elif _match(table, state.table) is Match.OTHER and not _has_lost_write(table, state.table):
         sign = f"has another commit of version {recorded.version} than the last pass found"
-    elif any(each.commit.version == state.written and each.operation and not each.marker for each in commits):
-        return Finding(Change.REWOUND, f"has lost version {state.written}, which the sync wrote, to another writer's commit")
+    elif any(each.commit.version == state.table.written and each.operation and not each.marker for each in commits):
+        return Finding(
+            Change.REWOUND, f"has lost version {state.table.written}, which the sync wrote, to another writer's commit"
+        )
     else:
         return None
     return Finding(Change.REWOUND, f"{sign}, so its files were replaced")
 
 
-def _match(table: TableView, state: State) -> Match:
-    """Return whether the table's log has the commit that the state has recorded, or another one of that version.
+def _match(table: TableView, last: TablePosition) -> Match:
+    """Return whether the table's log has the commit that the last pass has recorded, or another one of that version.
 
     The hash of the commit's file decides. If that is unavailable, the history does.
     """
-    recorded = state.commit
+    recorded = last.commit
     assert recorded is not None
-    if (has_same_file := table.has_same_file(recorded, state.stamp)) is not None:
+    if (has_same_file := table.has_same_file(recorded, last.stamp)) is not None:
         return Match.SAME if has_same_file else Match.OTHER
     # Moving a table gives its files new times, so only the digest of the commit can still be compared.
-    has_moved = table.detail.id == state.table_id and state.detail and state.detail.location != table.detail.location
+    has_moved = table.detail.id == last.table_id and last.detail and last.detail.location != table.detail.location
     if has_moved and (found := table.history.at(recorded.version)) and found.digest == recorded.digest:
         return Match.SAME
     return table.history.match(recorded)
 
 
-def _has_lost_write(table: TableView, state: State) -> bool:
+def _has_lost_write(table: TableView, last: TablePosition) -> bool:
     """Return whether the commit file of the sync's last write is empty, as it can be after a power failure.
 
     Delta reads such a file as a commit without an operation or changes, so the table lacks rows that the records say it has.
     """
-    assert state.commit is not None
-    # `written` is the version of that write. If a state that confirms a write lacks it, the state's own version is used.
-    version = state.commit.version if state.written is None and state.confirms else state.written
-    return any(each.commit.version == version and not each.operation for each in table.history.commits)
+    return any(each.commit.version == last.written and not each.operation for each in table.history.commits)
 
 
-def _lost_column(table: TableView, state: State, commits: Sequence[LoggedCommit]) -> str | None:
+def _lost_column(table: TableView, last: TablePosition, commits: Sequence[LoggedCommit]) -> str | None:
     """Return a clause about a column that was dropped, renamed or given an unsuitable type since the last pass, or None.
 
     A column that is missing only because of a RESTORE does not count. One that was dropped and added again does.
     """
     try:
         # The former columns that the table no longer has (flagged `is_added`), or has with a narrower type.
-        lost = columns.lacking(table.schema, state.table_schema)
+        lost = columns.lacking(table.schema, last.table_schema)
     except columns.IncompatibleError as error:
         return f"{error}, now and before"
-    if lost and not _is_rolled_back(table, state, commits):
+    if lost and not _is_rolled_back(table, last, commits):
         return f"column {'.'.join(lost[0].path)} was {'dropped or renamed' if lost[0].is_added else 'narrowed'}"
-    return _dropped_and_added(state.table_schema, commits)
+    return _dropped_and_added(last.table_schema, commits)
 
 
-def _is_rolled_back(table: TableView, state: State, commits: Iterable[LoggedCommit]) -> bool:
+def _is_rolled_back(table: TableView, last: TablePosition, commits: Iterable[LoggedCommit]) -> bool:
     """Return whether the table lacks columns only because of a RESTORE to a version before they were added or widened.
 
     That undoes their values like any other edit, and the next pass that writes the table brings the columns back.
     """
-    assert state.commit is not None
+    assert last.commit is not None
     # The latest commit that has discarded all rows, or may have changed rows without the change feed showing it.
     rewrite = next((each for each in commits if each.bypasses_feed or table.is_overwritten_by(each)), None)
-    if rewrite is None or rewrite.operation != "RESTORE" or columns.lacking(state.table_schema, table.schema):
+    if rewrite is None or rewrite.operation != "RESTORE" or columns.lacking(last.table_schema, table.schema):
         return False
     version = rewrite.parameters.get("version", "")  # a RESTORE to a time logs none
-    return version.isdigit() and int(version) < state.commit.version
+    return version.isdigit() and int(version) < last.commit.version
 
 
 def _dropped_and_added(schema: StructType, commits: Iterable[LoggedCommit]) -> str | None:

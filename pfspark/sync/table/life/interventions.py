@@ -127,9 +127,10 @@ def _refuse(ruling: Ruling, supervisor: Supervisor) -> None:
     while both stay the same. What was held is withdrawn, because no verdict on it would be carried out.
     """
     observed, (change, cause, _), log = ruling.observed, ruling.finding, supervisor.log
+    recorded = observed.state.table.commit if observed.state else None
     if ruling.facts.verdict is Command.REJECT and ruling.facts.has_edits_unseen_by_reseed:
         # The verdict stays pending, so that each call repeats this.
-        raise refusals.refuse_rejection(observed.request, table=observed.table, state=observed.state, change=change)
+        raise refusals.refuse_rejection(observed.request, table=observed.table, recorded=recorded, change=change)
     if log.facts and ruling.facts.equals_replicated is False:
         # `basis` is a digest of the versions of both sides.
         log.facts = log.facts.model_copy(update={"unequal_basis": ruling.basis})
@@ -139,7 +140,7 @@ def _refuse(ruling: Ruling, supervisor: Supervisor) -> None:
     is_sent_by_usual_call = change is Change.REBUILT or (change is Change.RECREATED and not ruling.facts.has_other_writers)
     if is_sent_by_usual_call:
         raise refusals.refuse_unsent_rebuild(observed.request, cause)
-    raise refusals.refuse_table(observed.request, change, cause, table=observed.table, state=observed.state)
+    raise refusals.refuse_table(observed.request, change, cause, table=observed.table, recorded=recorded)
 
 
 def _remember_rebuild(ruling: Ruling, supervisor: Supervisor) -> None:
@@ -149,7 +150,9 @@ def _remember_rebuild(ruling: Ruling, supervisor: Supervisor) -> None:
     if not (state and rebuild) or state.is_retired or observed.options.dry_run:
         return
     # Only a stored state may be stored again. The ruling can have derived another.
-    if state in observed.records.states and (state.unsent_rebuild is None or state.unsent_rebuild.version != rebuild.version):
+    if state in observed.records.states and (
+        state.table.unsent_rebuild is None or state.table.unsent_rebuild.version != rebuild.version
+    ):
         supervisor.renew()
         observed.records.append(state.with_unsent(rebuild))
 

@@ -88,16 +88,16 @@ def _require_same_key(request: Request, replicated: tuple[str, ...]) -> None:
 
 def _replicated_key(observed: Observation) -> tuple[str, ...] | None:
     """Return the key of the folder's rows, or else that of the last pass. Return None if the table is new to both."""
-    return observed.state.key if observed.state and observed.listing.key is None else observed.listing.key
+    return observed.state.table.key if observed.state and observed.listing.key is None else observed.listing.key
 
 
 def _former_key(observed: Observation) -> tuple[str, ...] | None:
     """Return the key that the table had before a reseed, or None if it is new, or only has the name of a dropped one."""
     table, state, listing = observed.table, observed.state, observed.listing
-    is_revived = table and state and table.detail.id == state.table_id and observed.options.reseed
+    is_revived = table and state and table.detail.id == state.table.table_id and observed.options.reseed
     if listing.generation and listing.generation.is_dropped and not is_revived:
         return None
-    return state.key if state else next((each.manifest.key for each in reversed(listing.sets)), None)
+    return state.table.key if state else next((each.manifest.key for each in reversed(listing.sets)), None)
 
 
 def how_to_add_key(observed: Observation) -> str:

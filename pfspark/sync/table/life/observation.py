@@ -20,7 +20,8 @@ from pfspark.sync.table.delta.view import TableView
 from pfspark.sync.table.life import Action
 from pfspark.sync.table.life.commit_times import true_times
 from pfspark.sync.table.request import Request
-from pfspark.sync.table.state.pass_state import State, Tally, UnsentRebuild
+from pfspark.sync.table.state.parts import Tally, UnsentRebuild
+from pfspark.sync.table.state.pass_state import State
 from pfspark.sync.table.state.records import Records, read_records
 
 SEARCHED_COMMITS = 1_000
@@ -120,7 +121,7 @@ class Observation:
 
         It is the ID of the sync, or its former one if the table has been renamed.
         """
-        return next((each.announcer for each in self.records.states if each.announcer), self.request.pair)
+        return next((each.folder.announcer for each in self.records.states if each.folder.announcer), self.request.pair)
 
     @property
     def announced_deletions(self) -> HeldDeletions | None:
@@ -136,7 +137,7 @@ class Observation:
     @property
     def cursors(self) -> Mapping[str, int]:
         """For each writer, the number up to which the records have all its versions."""
-        return self.state.cursors if self.state else {}
+        return self.state.folder.cursors if self.state else {}
 
     @property
     def tally(self) -> Tally:
@@ -148,12 +149,12 @@ class Observation:
         """The table's commits since the last pass, newest first. Without a state, these are all that were read."""
         if self.table is None:
             return []
-        return self.table.history.after(self.state.commit.version if self.state and self.state.commit else -1)
+        return self.table.history.after(self.state.table.commit.version if self.state and self.state.table.commit else -1)
 
     @property
     def user_commits(self) -> Sequence[LoggedCommit]:
         """The new commits that may have changed rows, other than the sync's last write."""
-        own = self.state and self.state.marker
+        own = self.state and self.state.table.marker
         return [each for each in self.new_commits if each.changes_rows and not (own and each.marker == own)]
 
     @property
@@ -171,12 +172,12 @@ class Observation:
     @property
     def is_repaired(self) -> bool:
         """Whether rows may have left the table with lost files, and that has been neither sent nor undone."""
-        return any(each.is_repair for each in self.user_commits) or bool(self.state and self.state.has_lost_rows)
+        return any(each.is_repair for each in self.user_commits) or bool(self.state and self.state.table.has_lost_rows)
 
     @property
     def has_all_commits(self) -> bool:
         """Whether the table's log still reaches back to the commit that the records describe."""
-        commit = self.state and self.state.commit
+        commit = self.state and self.state.table.commit
         return bool(self.table and commit and self.table.history.match(commit) is Match.SAME)
 
     @property
@@ -187,10 +188,12 @@ class Observation:
         of type has altered how CHAR values are padded.
         """
         table, state = self.table, self.state
-        if not (table and state and self.has_all_commits) or state.has_hidden_edits:
+        if not (table and state and self.has_all_commits) or state.table.has_hidden_edits:
             return False
         has_retyped = any(each.operation.startswith("CHANGE COLUMN") for each in self.new_commits)
-        return not has_retyped or state.padded_columns == table.padded_columns  # a CHAR column pads its values when they are read
+        return (
+            not has_retyped or state.table.padded_columns == table.padded_columns
+        )  # a CHAR column pads its values when they are read
 
 
 def observe(attempt: Attempt, lookup: Lookup) -> Observation:
@@ -216,7 +219,7 @@ def _list_folder(attempt: Attempt, lookup: Lookup, state: State | None) -> Listi
     """
     store = attempt.request.store
     folder = open_folder(lookup, store.org, store.name, store.root, store.root_path)
-    return list_change_sets(lookup, position_of(attempt, state, folder)).at_least(state.generation if state else None)
+    return list_change_sets(lookup, position_of(attempt, state, folder)).at_least(state.folder.generation if state else None)
 
 
 def is_behind(listing: Listing, state: State | None) -> bool:
@@ -224,11 +227,11 @@ def is_behind(listing: Listing, state: State | None) -> bool:
 
     Either the listing is older than the `state`, or the folder has lost them. Different generations are not compared.
     """
-    if state is None or state.generation != listing.generation:
+    if state is None or state.folder.generation != listing.generation:
         return False
     last = {each.manifest.writer: each.manifest.number for each in sorted(listing.sets, key=lambda each: each.manifest.number)}
     # `START` is lower than every number, so a writer that the listing lacks counts as behind.
-    return any(last.get(writer, START) < cursor for writer, cursor in state.cursors.items())
+    return any(last.get(writer, START) < cursor for writer, cursor in state.folder.cursors.items())
 
 
 def observe_table(attempt: Attempt, records: Records, history: History | None = None) -> tuple[TableView | None, Progress]:
@@ -240,7 +243,7 @@ def observe_table(attempt: Attempt, records: Records, history: History | None = 
     """
     spark, name = attempt.request.store.tables.spark, attempt.request.name
     try:
-        table = TableView.find(spark, name, records.states[0].known_table if records.states else None, history)
+        table = TableView.find(spark, name, records.states[0].table.known_table if records.states else None, history)
     except NotDeltaError:
         if not records.states:
             raise
@@ -264,15 +267,16 @@ def position_of(attempt: Attempt, state: State | None, folder: Folder) -> Positi
     """
     if state is None:
         return Position(folder)
-    return Position(folder, state.cursors) if attempt.is_full else state.position_in(folder)
+    return Position(folder, state.folder.cursors) if attempt.is_full else state.folder.position_in(folder)
 
 
 def _with_history_since(table: TableView, state: State) -> TableView:
     """Return the table with the history that shows its commits since a state, including any intended write."""
-    if state.commit:
-        return table.with_history_of(state.commit)
+    if state.table.commit:
+        return table.with_history_of(state.table.commit)
     # The state's pass was about to create or replace the table. `after` is the version that its write was to follow.
-    return table.with_history_from(state.intention.after if state.intention else 0)
+    assert state.intention is not None
+    return table.with_history_from(state.intention.after)
 
 
 def _find_progress(records: Records, table: TableView | None) -> Progress:
@@ -284,6 +288,6 @@ def _find_progress(records: Records, table: TableView | None) -> Progress:
     [last, earlier, *_] = *records.states, None, None
     if last is None or not last.is_intended:
         return Progress(last)
-    if table and (write := table.history.marked(last.marker)):
+    if table and (write := table.history.marked(last.table.marker)):
         return Progress(last.with_write_found(table, write.commit), unconfirmed=last)
     return Progress(earlier, abandoned=last)

@@ -13,6 +13,7 @@ from pfspark.errors import RefusedError, UsageError
 from pfspark.model.command_lines import run_sql
 from pfspark.storage.delta.quoting import literal
 from pfspark.sync.table.change_sets.manifests import describe_key
+from pfspark.sync.table.delta.history import Commit
 from pfspark.sync.table.delta.layouts import KEY_PROPERTY
 from pfspark.sync.table.delta.undo import restore_statements
 from pfspark.sync.table.delta.view import TableView
@@ -20,13 +21,15 @@ from pfspark.sync.table.life import Change
 from pfspark.sync.table.request import Request
 from pfspark.sync.table.rows import columns
 from pfspark.sync.table.rows.row_identity import is_usable_key
-from pfspark.sync.table.state.pass_state import State
 
 
-def refuse_table(request: Request, change: Change, cause: str, *, table: TableView | None, state: State | None) -> RefusedError:
+def refuse_table(
+    request: Request, change: Change, cause: str, *, table: TableView | None, recorded: Commit | None
+) -> RefusedError:
     """Return the error for a table that was dropped, replaced or altered in a way that only its user can resolve.
 
-    The message lists the user's choices. `cause` describes the change as a clause.
+    The message lists the user's choices. `cause` describes the change as a clause, and `recorded` is the commit of the last
+    pass.
     """
     name, commands = request.name.shown, request.commands
     if change is Change.DROPPED:
@@ -34,26 +37,26 @@ def refuse_table(request: Request, change: Change, cause: str, *, table: TableVi
             f"Table {name} was dropped. Nothing was changed. If you create it with other rows, --reseed then gives them to all "
             f"sites, and --reset merges both. To create it with the replicated rows, {commands.repeat('--refill')}."
         )
-    if change is Change.INCOMPATIBLE and table and state and state.commit:
+    if change is Change.INCOMPATIBLE and table and recorded:
         return RefusedError(
             f"The columns of table {name} have changed in a way that cannot be replicated: {cause}. Nothing was changed. --reset "
             "merges both sides only if their columns are compatible. To undo that and all later changes, "
-            f"{run_sql(restore_statements(table, state.commit))}. To discard its rows, and take the replicated rows and columns, "
+            f"{run_sql(restore_statements(table, recorded))}. To discard its rows, and take the replicated rows and columns, "
             f"{commands.repeat('--refill')}. To keep this table, and replace those of the other sites with it, "
             f"{commands.reseed()}."
         )
     return RefusedError(f"Table {name} {cause}. Nothing was changed. {commands.choices()}")
 
 
-def refuse_rejection(request: Request, *, change: Change, table: TableView | None, state: State | None) -> RefusedError:
+def refuse_rejection(request: Request, *, change: Change, table: TableView | None, recorded: Commit | None) -> RefusedError:
     """Return the error for a rejected drop or rebuild that a refill would undo only at the cost of this site's earlier edits."""
     message = (
         f"Table {request.name.shown} was not filled again, because another site has replaced the replicated rows without having "
         "seen all changes of this site. Nothing was changed. To give these changes up, and take the replicated rows, "
         f"{request.commands.repeat('--refill')}."
     )
-    if change is not Change.RECREATED and table and state and state.commit:
-        message += f" To get them back, and decide about them, {run_sql(restore_statements(table, state.commit))}."
+    if change is not Change.RECREATED and table and recorded:
+        message += f" To get them back, and decide about them, {run_sql(restore_statements(table, recorded))}."
     return RefusedError(message)
 
 

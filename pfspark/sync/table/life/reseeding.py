@@ -39,7 +39,7 @@ def has_lost_inherited_rows(observed: Observation) -> bool:
     other site can take the table until it is sent again in full.
     """
     generation, state = observed.listing.generation, observed.state
-    is_own = bool(generation and state and state.generation == generation and is_founded_here(observed))
+    is_own = bool(generation and state and state.folder.generation == generation and is_founded_here(observed))
     return is_own and not observed.listing.has_inherited_rows
 
 
@@ -51,16 +51,16 @@ def follows_drop(state: State | None, generation: Generation | None) -> bool:
     # A retired state was stored after a drop. Otherwise compare generation numbers: `last_drop` is that of the latest earlier
     # generation that was a drop (0 if none), and `order_of(...)[0]` is that of the state's generation.
     return state is not None and (
-        state.is_retired or bool(generation and generation.last_drop > generations.order_of(state.generation)[0])
+        state.is_retired or bool(generation and generation.last_drop > generations.order_of(state.folder.generation)[0])
     )
 
 
 def has_lost_reseed(state: State | None, generation: Generation | None) -> bool:
     """Return whether this site has reseeded, but a site that had not heard of that has started the later `generation`."""
-    if not (state and state.generation and generation) or state.generation == generation:
+    if not (state and state.folder.generation and generation) or state.folder.generation == generation:
         return False
     # A generation's `founder` is the writer that has reseeded, and `seen` has the writers that it had heard from.
-    return state.generation.founder == state.writer and state.writer not in generation.seen
+    return state.folder.generation.founder == state.folder.writer and state.folder.writer not in generation.seen
 
 
 def has_edits_unseen_by_reseed(observed: Observation) -> bool:
@@ -69,9 +69,9 @@ def has_edits_unseen_by_reseed(observed: Observation) -> bool:
     They do not count if they include an overwrite, which was a rival of that site's.
     """
     state, generation = observed.state, observed.listing.generation
-    if state is None or generation is None or state.generation == generation or is_founded_here(observed):
+    if state is None or generation is None or state.folder.generation == generation or is_founded_here(observed):
         return False
-    own = (each.manifest for each in observed.listing.all_sets if each.manifest.writer == state.writer)
+    own = (each.manifest for each in observed.listing.all_sets if each.manifest.writer == state.folder.writer)
     unseen = [each for each in own if each.has_had_versions and each.follows(generation.seen)]
     return bool(unseen) and not any(each.overwrite for each in unseen)
 
@@ -85,7 +85,7 @@ def after_interrupted_reseed(observed: Observation) -> Observation:
     table, state, generation = observed.table, observed.state, observed.listing.generation
     if (
         not (table and state and generation and is_founded_here(observed))
-        or generation == state.generation
+        or generation == state.folder.generation
         or generation.is_dropped
     ):
         return observed
@@ -95,7 +95,7 @@ def after_interrupted_reseed(observed: Observation) -> Observation:
     last = max(sent, key=lambda each: each.number)
     state = state.after_unrecorded_reseed(table, last)
     # A negative `previous` marks a writer's first change set. If that was a difference, the records remain valid.
-    if generation.extends(state.generation, state.cursors) and last.previous < 0:
+    if generation.extends(state.folder.generation, state.folder.cursors) and last.previous < 0:
         state = state.in_generation(generation, generation.founder)
     return with_state(replace(observed, table=table.with_history_of(last.commit)), state)
 
@@ -108,7 +108,9 @@ def in_extending_generation(observed: Observation) -> Observation | None:
     receive deletions.
     """
     state, generation, options = observed.state, observed.listing.generation, observed.options
-    if not (state and generation and generation.extends(state.generation, state.cursors) and observed.listing.is_seeded):
+    if not (
+        state and generation and generation.extends(state.folder.generation, state.folder.cursors) and observed.listing.is_seeded
+    ):
         return None
     if has_unsent_edits(observed) or follows_drop(state, generation) or not (options.receives and options.delete):
         return None
@@ -128,7 +130,7 @@ def is_outdated(observed: Observation) -> bool:
     outdated, unless it is an unedited copy of a superseded folder.
     """
     request, table, listing, state = observed.request, observed.table, observed.listing, observed.state
-    if table is None or observed.options.reset or (state and state.generation == listing.generation):
+    if table is None or observed.options.reset or (state and state.folder.generation == listing.generation):
         return False
     if table.is_unwritten and state is None:
         return False
@@ -160,10 +162,10 @@ def has_reusable_records(observed: Observation) -> bool:
     they describe what the other sites have. The new generation must also not inherit too many writers.
     """
     state, listing = observed.state, observed.listing
-    if state is None or state.is_in_doubt or observed.progress.abandoned or state.incarnation != observed.incarnation:
+    if state is None or state.is_in_doubt or observed.progress.abandoned or state.folder.incarnation != observed.incarnation:
         return False
     # `follows` is true for a change set that has not been fully processed.
-    inherited, has_all = _inheritable(observed), not any(each.manifest.follows(state.cursors) for each in listing.sets)
+    inherited, has_all = _inheritable(observed), not any(each.manifest.follows(state.folder.cursors) for each in listing.sets)
     is_settled = has_all and listing.has_all_versions(inherited) and not state.tally.waiting.get(Wait.WRITE)
     # The last test: there must be writers to inherit if, and only if, the records have keys.
     return is_settled and len(inherited) <= MAX_INHERITED_WRITERS and bool(inherited) == bool(state.tally.keys)
@@ -188,7 +190,7 @@ def enter_generation(observed: Observation, action: Action) -> Observation:
     observed, state = replace(observed, action=action), observed.state
     if action in (Action.RESEED, Action.SEND_DIFFERENCE):
         return _start_generation(observed)
-    if action is Action.SYNCHRONIZE and (state is None or state.generation == observed.listing.generation):
+    if action is Action.SYNCHRONIZE and (state is None or state.folder.generation == observed.listing.generation):
         return observed
     forgotten = replace(with_state(observed, None), former_state=state)
     if action is Action.SYNCHRONIZE:
@@ -223,7 +225,7 @@ def _start_generation(observed: Observation) -> Observation:
     else:
         assert state is not None
         generation = generation.model_copy(
-            update={"full_copy": generations.full_copy_of(state.generation), "inherits": _inheritable(observed)}
+            update={"full_copy": generations.full_copy_of(state.folder.generation), "inherits": _inheritable(observed)}
         )
         started = with_state(observed, state.before_any_commit().in_generation(generation, generation.founder))
     return replace(started, new_key=key, listing=observed.listing.at_least(generation))
@@ -234,7 +236,7 @@ def next_generation(observed: Observation) -> Generation:
 
     It says which changes of each writer this table has had, so that the other sites can tell which of theirs would be discarded.
     """
-    own = observed.state.generation if observed.state else None
+    own = observed.state.folder.generation if observed.state else None
     return generations.next_generation(observed.request.store.name, observed.listing.generation, own, _applied_versions(observed))
 
 

@@ -57,9 +57,9 @@ def find_rivalry(observed: Observation, folder: FolderChange, rebuilt_at: int | 
     """
     store, state, generation = observed.request.store.name, observed.state, observed.listing.generation
     if generation and folder is FolderChange.RESEEDED:
-        if state is None or state.key or follows_drop(state, generation):
+        if state is None or state.table.key or follows_drop(state, generation):
             return Rivalry.NONE, rebuilt_at
-        earlier = (each.manifest for each in observed.listing.all_sets if each.manifest.writer == state.writer)
+        earlier = (each.manifest for each in observed.listing.all_sets if each.manifest.writer == state.folder.writer)
         unseen = [each.overwrite.micros for each in _last_overwrites(earlier) if each.follows(generation.seen)]
         latest = max([*unseen, *filter(None, [rebuilt_at])], default=None)
         return Rivalry.LATER if latest and latest > generation.micros else Rivalry.NONE, latest
@@ -99,7 +99,7 @@ def withdraw_overwrite(observed: Observation) -> bool:
     The message is a change set without versions, which repeats that overwrite with the earliest possible time.
     """
     assert observed.state is not None
-    own = [each for each in observed.listing.complete if each.writer == observed.state.writer]
+    own = [each for each in observed.listing.complete if each.writer == observed.state.folder.writer]
     sent = next(iter(_last_overwrites(own)), None)
     if sent is None or sent.overwrite.micros == _WITHDRAWN:
         return False

@@ -109,9 +109,9 @@ def _is_redefined(observed: Observation, finding: Finding) -> bool:
     if finding.rebuild and finding.rebuild.redefines:
         return True
     state, generation = observed.state, observed.listing.generation
-    if not (observed.table and state and generation) or state.generation == generation:
+    if not (observed.table and state and generation) or state.folder.generation == generation:
         return False
-    own = (each.manifest for each in observed.listing.all_sets if each.manifest.writer == state.writer)
+    own = (each.manifest for each in observed.listing.all_sets if each.manifest.writer == state.folder.writer)
     unseen = (
         each.overwrite for each in own if each.overwrite and each.overwrite.number > generation.seen.get(each.writer, START)
     )
@@ -142,8 +142,8 @@ def _known_facts(observed: Observation, finding: Finding, holds: Holds | None) -
     folder = _folder_change(observed, change)
     rivalry, rebuilt_at = find_rivalry(observed, folder, _rebuilt_at(observed, finding))
     # A state of an earlier release does not say whether deletions are sent, but only such a pass holds any.
-    sends_deletions = bool(state and state.sends_deletions) or bool(holds and Wait.SEND in holds.health.holds)
-    has_waiting_rows = bool(observed.tally.waiting.get(Wait.SEND)) or bool(state and state.held)
+    sends_deletions = bool(state and state.summary.sends_deletions) or bool(holds and Wait.SEND in holds.health.holds)
+    has_waiting_rows = bool(observed.tally.waiting.get(Wait.SEND)) or bool(state and state.summary.held)
     # The descriptions (manifests) of the changes in which other sites have sent rows.
     others = [
         each.manifest
@@ -158,7 +158,7 @@ def _known_facts(observed: Observation, finding: Finding, holds: Holds | None) -
         verdict=verdicts.on_table(observed, holds) if holds else None,
         sends=observed.options.allowed_to_send,
         never_deletes=not sends_deletions,
-        has_key=bool(state and state.key),
+        has_key=bool(state and state.table.key),
         is_redefined=_is_redefined(observed, finding),
         has_other_writers=bool(others) or state is None,  # a lake that has lost its records may have lost their rows too
         has_unsent_edits=any(each.operation for each in observed.user_commits) or has_waiting_rows,
@@ -204,13 +204,13 @@ def _has_same_definition(observed: Observation) -> bool:
     The other sites can then keep the definitions of their tables, and need only the rows that differ.
     """
     table, state, listing = observed.table, observed.state, observed.listing
-    if not (table and state and listing.layout) or state.generation != listing.generation:
+    if not (table and state and listing.layout) or state.folder.generation != listing.generation:
         return False
-    if table.schema != listing.schema(listing.complete) or key_for_reseed(observed) != state.key:
+    if table.schema != listing.schema(listing.complete) or key_for_reseed(observed) != state.table.key:
         return False
     layout = table.layout()  # the folder has the source's latest layout, and older copies have the one that they inherited
     has_same_parts = layout.digests() == listing.layout.digests() and (
-        state.inherited is None or layout.has_digests(state.inherited)
+        state.layout.inherited is None or layout.has_digests(state.layout.inherited)
     )
     return has_same_parts and layout.void_columns == listing.layout.void_columns
 

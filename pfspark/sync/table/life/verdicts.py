@@ -19,7 +19,7 @@ from pfspark.sync.control.holds import HELD, Holds
 from pfspark.sync.control.requests import Command
 from pfspark.sync.table.delta.view import TableView
 from pfspark.sync.table.life.observation import Observation
-from pfspark.sync.table.state.pass_state import UnsentRebuild
+from pfspark.sync.table.state.parts import UnsentRebuild
 
 
 def on_all(evaluator: Evaluator, entries: Relation, holds: Holds) -> Command | None:

@@ -20,6 +20,7 @@ from pfspark.sync.table.delta.layouts import Layout, is_followed
 from pfspark.sync.table.life import Action
 from pfspark.sync.table.life.observation import Observation
 from pfspark.sync.table.planning.situation import Writer
+from pfspark.sync.table.state.parts import LayoutProgress
 
 
 @dataclass(frozen=True)
@@ -68,26 +69,33 @@ def last_own_announcement(observed: Observation, writer: Writer) -> Manifest | N
 
 def may_have_unsent_layout(observed: Observation) -> bool:
     """Return whether the table's layout may have changed since a pass has compared it with the announced one."""
-    is_compared = observed.state is not None and observed.state.has_unsent_layout is False and observed.has_all_commits
+    is_compared = observed.state is not None and observed.state.layout.has_unsent_layout is False and observed.has_all_commits
     return not is_compared or any(each.may_change_layout for each in observed.new_commits)
 
 
 def layout_to_follow(observed: Observation, writer: Writer) -> Layout | None:
     """Return the source's layout if this table may be a copy that has yet to follow it. This runs no statement."""
-    listing, state = observed.listing, observed.state
-    # A layout behind a gap waits with its rows.
-    latest = latest_announcement(each.manifest for each in listing.sets if each.is_linked)
-    if not (observed.table and latest and latest.layout and observed.action is Action.SYNCHRONIZE):
+    progress = observed.state.layout if observed.state else LayoutProgress()
+    may_be_copy = observed.table and observed.action is Action.SYNCHRONIZE and progress.is_copy is not False
+    if not may_be_copy or (source := _layout_of_source(observed, writer)) is None:
         return None
-    if latest.writer == writer.label or (state and state.is_copy is False):
+    if progress.inherited is None:
+        is_behind = bool(altered_parts(observed.listing.complete))
+    else:
+        inherited = {part: value for part, value in progress.inherited.items() if is_followed(part)}
+        is_behind = bool(progress.altering) or inherited != source.followed().digests()
+    return source if is_behind else None
+
+
+def _layout_of_source(observed: Observation, writer: Writer) -> Layout | None:
+    """Return the latest layout that another table has announced. One behind a gap waits with its rows."""
+    listing = observed.listing
+    latest = latest_announcement(each.manifest for each in listing.sets if each.is_linked)
+    if latest is None or latest.writer == writer.label:
         return None
     # While a compaction has arrived only in part, the folder can show an earlier layout than the table has followed.
-    if not listing.has_all_versions({each: cn for each, cn in observed.cursors.items() if store_of(each) == latest.store}):
-        return None
-    if state is None or state.inherited is None:
-        return latest.layout if altered_parts(listing.complete) else None
-    inherited = {part: value for part, value in state.inherited.items() if is_followed(part)}
-    return latest.layout if state.altering or inherited != latest.layout.followed().digests() else None
+    applied = {each: cn for each, cn in observed.cursors.items() if store_of(each) == latest.store}
+    return latest.layout if listing.has_all_versions(applied) else None
 
 
 def inherited_digests(observed: Observation, current: Layout) -> dict[str, str]:
@@ -96,11 +104,10 @@ def inherited_digests(observed: Observation, current: Layout) -> dict[str, str]:
     Without records, as after a kill that followed its creation, it may have got any of the announced layouts. It has then
     inherited what all of these have, and what it shares with one of them.
     """
-    if observed.state and (inherited := observed.state.inherited_by(current)) is not None:
+    if observed.state and (inherited := observed.state.layout.inherited_by(current)) is not None:
         return inherited
     complete = observed.listing.complete
-    announced, altered = (
-        {part for each in complete if each.layout for part in each.layout.digests().items()},
-        altered_parts(complete),
-    )
-    return dict(sorted(announced - altered) + sorted(altered & current.digests().items()))
+    announced = {part for each in complete if each.layout for part in each.layout.digests().items()}
+    altered = altered_parts(complete)
+    in_all, shared = announced - altered, altered & current.digests().items()
+    return dict(sorted(in_all) + sorted(shared))

@@ -97,7 +97,7 @@ def _latest_numbers(observed: Observation) -> dict[str, int]:
     It comes from the folder's listing, or from the checkpoint of the last pass if no reseed has happened since.
     """
     state, listing = observed.former_state, observed.listing
-    recorded = state.cursors.items() if state and state.generation == listing.generation else ()
+    recorded = state.folder.cursors.items() if state and state.folder.generation == listing.generation else ()
     listed = ((each.manifest.writer, each.manifest.number) for each in listing.sets)
     # After sorting, the highest number of each writer comes last, and so is the one that the dict keeps.
     return dict(sorted([*recorded, *listed]))

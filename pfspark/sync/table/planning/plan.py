@@ -120,7 +120,7 @@ class Plan:
         state, cursors = self.observed.state, self.observed.cursors
         own = [each for each in self.writer.change_sets if self.situation.is_recovery or each.follows(cursors)]
         # A change set that follows lost ones is applied without advancing the cursor, so the state remembers it by its ID.
-        past_gaps = (each for each in self.arrivals.past_gaps if not (state and each.id in state.past_gaps))
+        past_gaps = (each for each in self.arrivals.past_gaps if not (state and each.id in state.folder.past_gaps))
         if self.observed.listing.withdrawn_from(cursors):
             applied = (each.manifest for each in self.observed.listing.sets if each.is_complete)
             others = [each for each in applied if each.writer != self.writer.label and not each.follows(cursors)]
@@ -200,8 +200,8 @@ class Plan:
         table, state = self.observed.table, self.observed.state
         if self.observed.outdated_table:
             return self.observed.action is not Action.ADOPT
-        if state and state.is_copy is not None:
-            return state.is_copy
+        if state and state.layout.is_copy is not None:
+            return state.layout.is_copy
         return is_created_by_sync(table) if table and self.layout_to_follow else None
 
     @cached_property
@@ -254,16 +254,16 @@ def has_work(plan: Plan, holds: Holds) -> bool:
     if state is None or plan.situation is not Situation.ROUTINE or observed.attempt.is_full or observed.progress.abandoned:
         return True
     # A state that is behind commits of other kinds would cost each later pass more statements.
-    is_as_recorded = observed.table and state.commit and observed.table.history.has_exactly(state.commit)
+    is_as_recorded = observed.table and state.table.commit and observed.table.history.has_exactly(state.table.commit)
     has_few_commits = len(observed.new_commits) <= MAX_IDLE_COMMITS and all(each.keeps_metadata for each in observed.new_commits)
     has_table_changed = observed.user_commits or not (is_as_recorded and has_few_commits and observed.shows_all_edits)
     # `searched_sets` is the digest of the folder in which the last pass failed to find the values of some rows, if it did.
-    has_folder_changed = plan.incoming or plan.obsolete_sets or state.searched_sets not in ("", observed.listing.digest)
+    has_folder_changed = plan.incoming or plan.obsolete_sets or state.summary.searched_sets not in ("", observed.listing.digest)
     has_definition_changed = plan.must_announce or (plan.may_write and plan.columns.missing) or _is_layout_due(plan, state)
-    may_release_keys = state.tally.has_waiting_keys and state.options != plan.options_digest
+    may_release_keys = state.tally.has_waiting_keys and state.summary.options != plan.options_digest
     holds_whole_table = any(each.subject for each in holds.current.values())  # such a hold is obsolete if there is a plan
     have_holds_changed = (
-        holds.request or holds_whole_table or {*state.held} != {*holds.current} or _is_announcement_stale(observed)
+        holds.request or holds_whole_table or {*state.summary.held} != {*holds.current} or _is_announcement_stale(observed)
     )
     # The records keep the batches that they need in the lake, with any rows that users have deleted since.
     keeps_batches = not state.needs_only(observed.listing.complete)
@@ -276,7 +276,7 @@ def _is_layout_due(plan: Plan, state: State) -> bool:
     """Return whether an earlier pass has left a layout to announce or to follow. What the table has refused is not due again."""
     observed = plan.observed
     may_announce = observed.options.sends and layout_source.last_own_announcement(observed, plan.writer)
-    return bool((state.has_unsent_layout and may_announce) or (plan.layout_to_follow and not state.layout_notices))
+    return bool((state.layout.has_unsent_layout and may_announce) or (plan.layout_to_follow and not state.summary.layout_notices))
 
 
 def _is_announcement_stale(observed: Observation) -> bool:
@@ -287,7 +287,7 @@ def _is_announcement_stale(observed: Observation) -> bool:
     """
     options, state = observed.options, observed.state
     is_announced = observed.announced_deletions is not None and observed.announced_deletions.count > 0
-    return is_announced and options.sends and options.delete and not (state and Wait.SEND in state.held)
+    return is_announced and options.sends and options.delete and not (state and Wait.SEND in state.summary.held)
 
 
 def _combine_columns(observed: Observation, situation: Situation) -> Columns:

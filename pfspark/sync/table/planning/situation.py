@@ -101,12 +101,12 @@ def _are_records_outdated(observed: Observation, writer: Writer) -> bool:
         return True
     if state is None:
         return bool(writer.change_sets)
-    if writer.lacks_proof(state.cursors):  # a killed pass has sent versions, which have been pruned since
+    if writer.lacks_proof(state.folder.cursors):  # a killed pass has sent versions, which have been pruned since
         return True
-    if observed.listing.withdrawn_from(state.cursors):
+    if observed.listing.withdrawn_from(state.folder.cursors):
         return True
     is_write_in_doubt = state.is_in_doubt or (abandoned is not None and not observed.has_all_commits)
-    return is_write_in_doubt or state.incarnation != observed.incarnation or state.writer != writer.label
+    return is_write_in_doubt or state.folder.incarnation != observed.incarnation or state.folder.writer != writer.label
 
 
 def _unrecorded_write(observed: Observation) -> LoggedCommit | None:
@@ -157,7 +157,7 @@ def _earlier_label(observed: Observation) -> str | None:
         return None
     listed = [each.manifest for each in observed.listing.sets if not observed.listing.is_forked(each.manifest)]
     if observed.state:
-        label: str | None = observed.state.writer
+        label: str | None = observed.state.folder.writer
     else:
         label = next((each.writer for each in reversed(listed) if each.source == observed.source), None)
     unrecorded = [each for each in listed if each.writer == label and each.follows(observed.cursors)]

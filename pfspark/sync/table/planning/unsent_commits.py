@@ -62,7 +62,7 @@ def _sent_commits(observed: Observation) -> Iterator[Commit]:
     """Yield the commits at which a pass has left no edit unsent, according to the folder or to the last state."""
     listing, state = observed.listing, observed.state or observed.former_state
     for each in (each.manifest for each in listing.sets if each.is_linked and each.manifest.has_all_edits):
-        if each.source == observed.source or (state and each.writer == state.writer):
+        if each.source == observed.source or (state and each.writer == state.folder.writer):
             yield each.commit
-    if state and state.commit and state.has_sent_all_edits and listing.has_all_applied(state.cursors):
-        yield state.commit
+    if state and state.table.commit and state.has_sent_all_edits and listing.has_all_applied(state.folder.cursors):
+        yield state.table.commit

@@ -29,8 +29,10 @@ class CommitNote(NamedTuple):
     @staticmethod
     def after(state: State, version: int) -> CommitNote:
         """Return the note for the write of a pass that has read a `version` of the table, and leaves a `state`."""
-        is_all_written = not (state.tally.waiting.get(Wait.WRITE) or state.superseding)
-        return CommitNote(state.writer, state.cursors, version if state.has_sent_all_edits else None, is_all_written)
+        is_all_written = not (state.tally.waiting.get(Wait.WRITE) or state.folder.superseding)
+        return CommitNote(
+            state.folder.writer, state.folder.cursors, version if state.has_sent_all_edits else None, is_all_written
+        )
 
     @staticmethod
     def of(commit: LoggedCommit) -> CommitNote | None:

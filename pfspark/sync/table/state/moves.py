@@ -57,7 +57,10 @@ def is_same_table(store: AnyStore, former: Health, table: TableView | None) -> b
     # These are the last one or two states that passes have stored, each with the table's ID and commit at that time.
     if table is None or not (states := records_of(store, former).unsettled_states):
         return False
-    logged = [(each.table_id, each.commit and table.with_history_of(each.commit).history, each.commit) for each in states]
+    logged = [
+        (each.table.table_id, each.table.commit and table.with_history_of(each.table.commit).history, each.table.commit)
+        for each in states
+    ]
     # CREATE OR REPLACE can give a table another ID, but keeps its log.
     if not any(
         id == table.detail.id or (history and commit and commit.digest and history.has_exactly(commit))

@@ -36,7 +36,7 @@ from pfspark.sync.table.delta.write_errors import TableChangedError
 from pfspark.sync.table.rows.bounds import Bounds
 from pfspark.sync.table.rows.key_filter import ALL_KEYS, KeyFilter
 from pfspark.sync.table.rows.sizing import is_bulk, listed, materialized
-from pfspark.sync.table.state import bases
+from pfspark.sync.table.state import bases, stored_states
 from pfspark.sync.table.state.pass_state import UNMERGED_RECORDS, State
 
 MIN_SUPERSEDED = 1_000
@@ -152,7 +152,7 @@ class Records:
             stamp | {"pair": self.pair + BASE_SUFFIX, "key": body, "state": digest.model_dump_json()}
             for body, digest in (batches or {}).items()
         )
-        rows = Relation.of([stamp | {"state": state.to_json()}, *of_base], schema_of(TABLE_RECORDS))
+        rows = Relation.of([stamp | {"state": stored_states.to_json(state)}, *of_base], schema_of(TABLE_RECORDS))
         if records is not None and not records.is_empty:
             are_many = is_bulk(records.estimated_rows)
             stamped = _stamped(records.node, stamp=Relation.of([stamp], _STAMP).node, are_many=are_many)
@@ -178,7 +178,7 @@ class Records:
         own = self.stored.where(lambda column: column("pair").isin([self.pair, self.pair + BASE_SUFFIX]))
         states = (each.moved_from(self.pair) for each in self.states)
         stamp = {"pair": pair, "at": datetime.now(UTC)}
-        updated = Relation.of((stamp | {"step": each.step, "state": each.to_json()} for each in states), own.columns)
+        updated = Relation.of((stamp | {"step": each.step, "state": stored_states.to_json(each)} for each in states), own.columns)
         copied = self.evaluator.run_or_plan(_with_pair(own.node, pair=Relation.of([stamp], "pair string").node))
         self.tables.writer.append(TABLE_RECORDS, self.evaluator.rows_to_append(copied.union(updated)))
 
@@ -257,7 +257,7 @@ def read_all_records(tables: Tables, evaluator: Evaluator, pairs: Sequence[str])
     stored, rows = tables.recent_snapshot().optimistically(query)
     found = defaultdict[str, list[State]](list)
     for row in rows:
-        found[row["pair"]].append(State.from_json(row["state"]))
+        found[row["pair"]].append(stored_states.from_json(row["state"]))
     oldest = {row["pair"]: row["oldest_step"] for row in rows}
     return {pair: Records(tables, evaluator, pair, stored, _counting(found[pair]), oldest.get(pair)) for pair in pairs}
 

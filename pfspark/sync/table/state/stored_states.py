@@ -1,0 +1,56 @@
+"""The stored form of a state: one flat JSON object with the fields of all its parts.
+
+Other sites read it too, and may run an earlier release. What such a release has stored differently is converted here.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping
+from typing import Any
+
+from pydantic import TypeAdapter
+
+from pfspark.model.command_lines import DECIDE
+from pfspark.sync.table.notices import Kind, Notice
+from pfspark.sync.table.state.pass_state import State
+
+_STATE = TypeAdapter(State)
+_PARTS = ("table", "folder", "layout", "summary")
+
+
+def to_json(state: State) -> str:
+    """Return the stored form of a state."""
+    nested = _STATE.dump_python(state, mode="json", by_alias=True)
+    fields = {name: value for name, value in nested.items() if name not in _PARTS}
+    for part in _PARTS:
+        fields |= nested[part]
+    notices = state.summary.notices
+    fields |= {"notices": [(each.text, each.rows) for each in notices], "notice_kinds": [each.kind for each in notices]}
+    return json.dumps(fields | {"is_intended": state.is_intended}, separators=(",", ":"))
+
+
+def from_json(text: str) -> State:
+    """Parse a state that this or any earlier release has stored."""
+    fields = _completed(json.loads(text))
+    stored = zip(fields["notices"], fields["notice_kinds"], strict=True)
+    fields["notices"] = [Notice(notice, rows=rows, kind=kind) for (notice, rows), kind in stored]
+    return _STATE.validate_python(fields | dict.fromkeys(_PARTS, fields))  # each part ignores the fields of the others
+
+
+def _completed(stored: Mapping[str, Any]) -> dict[str, Any]:
+    """Derive the fields that an earlier release has not stored."""
+    fields = {"writer": stored.get("writer_beside_base"), **stored}
+    if "unsent_rebuild" not in stored and stored.get("overwritten_at"):
+        fields["unsent_rebuild"] = {"micros": stored["overwritten_at"]}
+    unchecked_write = {"after": 0, "added": None, "removed": None}
+    fields["intention"] = (stored.get("intention") or unchecked_write) if stored.get("is_intended") else None
+    if stored.get("confirms") and stored.get("commit") and stored.get("written") is None:
+        fields["written"] = stored["commit"]["version"]
+    fields["rows_before_hold"] = dict.fromkeys(stored.get("held", ()), 0) | stored.get("rows_before_hold", {})
+    if "notice_kinds" not in stored:
+        of_rows, of_layout = stored.get("notices", []), stored.get("layout_notices", [])
+        fields["notices"] = of_rows + of_layout
+        fields["notice_kinds"] = [Kind.HOLD if DECIDE in text else Kind.ROWS for text, _ in of_rows]
+        fields["notice_kinds"] += [Kind.LAYOUT] * len(of_layout)
+    return fields
