@@ -276,8 +276,9 @@ class Sync:
             (*call, *call_options), tables.where, options, key=names, usual=default, default=default, runs_rounds=False
         )
         request = Request(
-            opened, name, names, options, commands, full or verify, policy_exempt, is_keyless=names == (), insists_on_key=True
-        )
+            opened, name, names, options, default, commands, full or verify, policy_exempt, is_keyless=names == (),
+            insists_on_key=True,
+        )  # fmt: skip
         if verify:
             return verify_table(request, reports)
         is_delegable = not reseed or names is None  # a request has no key

@@ -274,7 +274,8 @@ def test_commands_repeat_the_options_of_the_call_and_quote_names():
     limits = ["--direction", "receive", "--no-delete", "--max-delete", "5"]
     assert words(commands.retry()) == [*arguments, *limits, "--verify", "--lake", "main.lake"]
     assert words(commands.reseed()) == [*arguments, *limits[2:], "--reseed", "--lake", "main.lake"]
-    of_sync = replace(commands, call=("sync", "t"), table=None, key=(), usual=Grant(direction="pull", delete=False))
+    only_rows = Grant(direction="pull", delete=False)
+    of_sync = replace(commands, call=("sync", "t"), table=None, key=(), usual=only_rows, default=only_rows)
     single = of_sync.with_direction("both").receiving(delete=True)
     assert words(single.repeat()) == [
         "sync",

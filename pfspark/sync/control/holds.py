@@ -18,7 +18,7 @@ from pyspark.sql import functions as F
 from pfspark.model.constants import MappingKind
 from pfspark.model.schemas import IMAP_MAPPING, OPTIONAL_TABLES
 from pfspark.query.syncs.imap_mapping import current_rows
-from pfspark.query.syncs.sync_health import Health, Hold
+from pfspark.query.syncs.sync_health import Health, Hold, TableFacts
 from pfspark.rules.row_decisions import Wait
 from pfspark.spark.data.conversion import schema_of, struct
 from pfspark.spark.data.relation import Relation
@@ -102,6 +102,10 @@ class Holds:
     def health(self) -> Health:
         """The sync's health as it was last recorded."""
         return self._recorder.health
+
+    def record(self, facts: TableFacts) -> None:
+        """Record what a pass that is refused has found out about its table."""
+        self._recorder.update(table=facts)
 
     @property
     def current(self) -> Mapping[str, Hold]:

@@ -158,7 +158,7 @@ class _Schedule:
             notices.add((path, reason))
 
         try:
-            outcome = self._passes.run(self._reports._replace(left_out=left_out), self._deferred)
+            outcome = self._passes.run(self._reports._replace(left_out=left_out, held=left_out), self._deferred)
         except self._target.temporary_errors as error:
             logger.log(logging.INFO if self._failures else logging.WARNING, "The sync keeps trying after a failure. %s", error)
             self._retry_at = time.monotonic() + min(FIRST_PAUSE_S * 2 ** min(self._failures, 10), LAST_PAUSE_S)

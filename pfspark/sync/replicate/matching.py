@@ -203,7 +203,7 @@ def _members(
             continue
         permission = request.permissions.of(name)
         of_table = Request(
-            each.store, request.schema.table(local.get(name, name)), permission.key, permission.options,
+            each.store, request.schema.table(local.get(name, name)), permission.key, permission.options, permission.usual,
             request.commands_for(name), is_full=request.options.verify, is_policy_exempt=request.is_policy_exempt,
             is_keyless=permission.is_keyless, inherits_access=True,
         )  # fmt: skip

@@ -149,7 +149,7 @@ def _delegate(request: SchemaRequest, health: Health, reports: Reports) -> dict[
     # The watcher knows a directory in its own letter case, whereas the folders have lower-case names.
     syncs = sync_health.read(request.site.runner.last_snapshot(), org=request.site.org, store=request.site.name)
     targets = {request.schema.name_in(each.target).lower(): each.target for each in syncs if each.parent == health.id}
-    collecting = reports._replace(left_out=lambda _, reason: notices.append(reason))
+    collecting = Reports.of(lambda _, reason: notices.append(reason), reports.progress, reports.on_pass)
     for name, store in selected.items():
         notices.clear()
         shown, options = request.schema.show(name), request.permissions.of(name).options

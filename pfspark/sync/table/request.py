@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+from pfspark.query.syncs.call_limits import Grant
 from pfspark.query.syncs.sync_health import TableFacts
 from pfspark.sync.control.options import Options
 from pfspark.sync.records import digest
@@ -22,6 +23,7 @@ class Request:
     Attributes:
         key: The key columns for a table that is new to its folder or rebuilt, in lower case and sorted. They are empty for a
             table without a key, and None if the user has omitted them.
+        usual: What the site's calls do with the table if they omit their options.
         commands: The user's call as a command line, for the remedies in messages.
         is_full: Whether all rows are compared.
         is_policy_exempt: Whether the user has declared that no row filter or column mask applies to this session.
@@ -35,6 +37,7 @@ class Request:
     name: TableName
     key: tuple[str, ...] | None
     options: Options
+    usual: Grant
     commands: Commands
     is_full: bool = False
     is_policy_exempt: bool = False

@@ -73,6 +73,10 @@ def synchronize(request: Request, reports: Reports, sweep: Sweep) -> Counts:
                 if not (options.dry_run or options.is_repair):
                     log.sweeps, has_swept = sweep(request, log.sweeps, renew)
                     log.has_edits |= has_swept
+        except RefusedError:
+            if log.facts and holds.health.table and log.facts.unequal_basis != holds.health.table.unequal_basis:
+                holds.record(log.facts)  # or each retry would compare the whole table again
+            raise
         finally:
             for each in log.undo_advice:
                 logger.warning("%s", each)

@@ -96,7 +96,7 @@ def _overwrite(plan: Plan, versions: int) -> Overwrite | None:
     A reseed needs none, because its generation says the same.
     """
     observed = plan.observed
-    if observed.rebuild is None or plan.starts_generation or not versions:
+    if observed.rebuild is None or observed.rebuild.is_load or plan.starts_generation or not versions:
         return None
     own = {each.writer: each.number for each in plan.writer.change_sets}
     redefines = observed.rebuild.unsent is not None and observed.rebuild.unsent.redefines

@@ -11,6 +11,8 @@ from pyspark.sql import SparkSession
 
 from pfspark.errors import UsageError
 from pfspark.spark.runtime.quiet_logging import suppress_error_logs
+from pfspark.storage import locations
+from pfspark.storage.delta.quoting import identifier
 from pfspark.storage.failures import is_missing
 
 Result = TypeVar("Result")
@@ -34,6 +36,13 @@ class TableName:
     shown: str
     sql: str
     path: str | None
+
+    def has_parent(self, spark: SparkSession) -> bool:
+        """Return whether its schema or local directory exists. Without that, a missing table may only be unmounted."""
+        if self.path is None:
+            return spark.catalog.databaseExists(identifier(*locations.split_schema(self.sql)[:-1]))
+        directory = locations.listable_directory(spark, self.path)
+        return directory is None or directory.parent.exists()
 
     def require_no_files(self, spark: SparkSession) -> None:
         """Raise NotDeltaError if the path of a missing table has files. In a table created there, VACUUM would delete them."""

@@ -110,7 +110,7 @@ class Facts:
         command: The reset, reseed or refill that the user has asked for.
         verdict: An administrator's approval or rejection of this very drop or rebuild.
         sends: What the options allow the pass to send.
-        never_deletes: Whether no pass of this site has been allowed to send deletions, so that none is expected to follow.
+        never_deletes: Whether no other call of this site is expected to send deletions.
         has_key: Whether the replicated table has a key.
         is_redefined: Whether a statement has defined the table again, and the site that has dropped it cannot have seen that.
         has_other_writers: Whether another site has sent rows since the last reseed.

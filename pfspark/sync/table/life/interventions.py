@@ -9,10 +9,12 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Mapping
 
+from pfspark.errors import RefusedError
 from pfspark.sync.control.holds import REBUILD_EFFECTS
 from pfspark.sync.control.requests import Command
 from pfspark.sync.table.change_sets import generations
 from pfspark.sync.table.life import Action, Change, drops, refusals, rivals, verdicts
+from pfspark.sync.table.life.observation import Observation
 from pfspark.sync.table.life.ruling import Ruling
 from pfspark.sync.table.notices import Kind, Notice
 from pfspark.sync.table.remedies import as_problem
@@ -23,6 +25,8 @@ logger = logging.getLogger(__name__)
 
 def _hold_drop(ruling: Ruling, supervisor: Supervisor) -> None:
     """Keep the drop of this table from the other sites until an administrator decides, and tell the user so."""
+    if not (name := ruling.observed.request.name).has_parent(ruling.observed.request.store.tables.spark):
+        raise RefusedError(f"The directory or the schema of table {name.shown} does not exist. Mount or restore it.")
     effects = "Approving ends its replication at all sites, and rejecting fills it again"
     _hold(ruling, supervisor, "the drop of the table", effects)
     decide = ruling.observed.request.commands.decide()
@@ -57,9 +61,9 @@ def _announce_drop(ruling: Ruling, supervisor: Supervisor) -> None:
         return _hold_drop(ruling, supervisor)
     supervisor.renew()
     drop = drops.announce_drop(ruling.observed)
-    # The pass has sent something, and leaves no table at this site.
-    supervisor.log.has_edits = supervisor.log.is_gone = True
-    return drops.retire(ruling.observed, drop)
+    supervisor.log.has_edits = True
+    drops.retire(ruling.observed, drop)
+    return _list_as_dropped(ruling.observed, supervisor)
 
 
 def _retire(ruling: Ruling, supervisor: Supervisor) -> None:
@@ -71,8 +75,6 @@ def _retire(ruling: Ruling, supervisor: Supervisor) -> None:
     observed, log = ruling.observed, supervisor.log
     request, state, drop = observed.request, observed.state, observed.listing.generation
     assert drop is not None
-    if ruling.facts.is_successor and not observed.options.is_repair:
-        return  # a call that sends will start its replication
     if state and not (state.is_retired or ruling.facts.is_successor or observed.options.dry_run):
         supervisor.renew()
         drops.retire(observed, drop)
@@ -82,17 +84,20 @@ def _retire(ruling: Ruling, supervisor: Supervisor) -> None:
         kind=Kind.ROWS if observed.options.is_repair else Kind.RETIREMENT,
     )
     log.report(notice)
-    if observed.options.is_repair:
+    if observed.options.is_repair or ruling.facts.is_successor:  # a call that sends will start the replication of the latter
         return
-    if observed.table is None:
-        log.is_gone = True
-    else:
-        if not (log.facts and log.facts.is_dropped):
-            logger.warning("%s", as_problem(request.name.shown, notice.text))
-        # Without arguments, this clears the list of held changes.
-        supervisor.holds.replace()
-        known = log.facts or request.first_facts(observed.listing.folder)
-        log.facts = known.model_copy(update={"is_dropped": True, "round": None, "behind_since": None, "conflicts": 0})
+    if observed.table and not (log.facts and log.facts.is_dropped):
+        logger.warning("%s", as_problem(request.name.shown, notice.text))
+    _list_as_dropped(observed, supervisor)
+
+
+def _list_as_dropped(observed: Observation, supervisor: Supervisor) -> None:
+    """Show in the sync's health that the table is no longer replicated, and that nothing of it is held."""
+    log = supervisor.log
+    supervisor.holds.replace()
+    known = log.facts or observed.request.first_facts(observed.listing.folder)
+    log.facts = known.model_copy(update={"is_dropped": True, "round": None, "behind_since": None, "conflicts": 0})
+    log.is_gone = observed.table is None
 
 
 def _wait(ruling: Ruling, supervisor: Supervisor) -> None:

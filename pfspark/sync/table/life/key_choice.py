@@ -46,20 +46,30 @@ def key_of_pass(observed: Observation) -> tuple[str, ...]:
 
 
 def key_for_reseed(observed: Observation) -> tuple[str, ...]:
-    """Return the key that the user has declared for the table, or else its former key if it still has those columns."""
-    table, former = observed.table, _former_key(observed)
-    if table and (declared := keys.declared_key(table, observed.request.key)) is not None:
-        return declared
-    return former if table and former and is_usable_key(table.schema, former) else NO_KEY
+    """Return the key that the user has declared for the table, or else its former key if it still has those columns.
+
+    A call that insists on its key changes the former one only by naming another with --reseed, and is refused otherwise.
+    """
+    request, table, former = observed.request, observed.table, _former_key(observed)
+    assert table is not None
+    if former is not None and not observed.options.reseed:
+        _require_same_key(request, former)
+    usable = former if former is not None and is_usable_key(table.schema, former) else None
+    if request.insists_on_key and request.key is None and usable is not None:
+        return usable
+    declared = keys.declared_key(table, request.key)
+    return (usable or NO_KEY) if declared is None else declared
 
 
 def check_new_key(observed: Observation, key: tuple[str, ...]) -> None:
-    """Warn if a reseed leaves the table without a key unasked, or raise UsageError if the call insists on one."""
+    """Warn if a reseed leaves the table without a key unasked, or raise RefusedError if the call insists on one."""
     request = observed.request
     if key or NO_KEY in (request.key, _former_key(observed)):
         return
     if request.insists_on_key:
-        raise UsageError(f"The key of table {request.name.shown} is unknown. Nothing was changed. {_NAME_A_KEY}")
+        raise RefusedError(
+            f"The key of table {request.name.shown} is unknown. Nothing was changed. {_NAME_A_KEY} {how_to_add_key(observed)}."
+        )
     _warn_about_missing_key(observed)
 
 

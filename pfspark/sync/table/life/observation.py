@@ -54,6 +54,7 @@ class Rebuild:
         is_sendable: Whether this pass may send its rows. Otherwise all edits of the table wait with it.
         is_counted: Whether its loss has been checked as a whole, so that the limit on deletions does not apply again.
         is_approved: Whether an administrator has approved that loss.
+        is_load: Whether it only adds rows to those of the other sites, which need not know of it.
     """
 
     micros: int
@@ -61,6 +62,7 @@ class Rebuild:
     is_sendable: bool
     is_counted: bool
     is_approved: bool
+    is_load: bool
 
 
 @dataclass(frozen=True)

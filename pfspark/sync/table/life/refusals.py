@@ -115,3 +115,11 @@ def require_usable_key(request: Request, table: TableView, key: tuple[str, ...])
         raise UsageError(
             f"Table {request.name.shown} cannot have {describe_key(key)}. {error} Nothing was sent. {remedy}."
         ) from error
+
+
+def require_key_after_rebuild(request: Request, table: TableView, key: tuple[str, ...]) -> None:
+    """Raise RefusedError if a rebuild has left the table without usable key columns. A watch outlasts such an error."""
+    try:
+        require_usable_key(request, table, key)
+    except UsageError as error:
+        raise RefusedError(str(error)) from error

@@ -185,7 +185,8 @@ def enter_generation(observed: Observation, action: Action) -> Observation:
     The real table and state then move to `outdated_table` and `former_state`.
 
     Raises:
-        UsageError: If the table to reseed from does not exist, or lacks a key on which the call insists.
+        UsageError: If the table to reseed from does not exist.
+        RefusedError: If it is damaged, or lacks the key on which the call insists.
     """
     observed, state = replace(observed, action=action), observed.state
     if action in (Action.RESEED, Action.SEND_DIFFERENCE):

@@ -14,12 +14,13 @@ from pfspark.sync.control.options import Options
 from pfspark.sync.control.requests import Command
 from pfspark.sync.records import digest
 from pfspark.sync.table.delta.details import APPEND_ONLY
-from pfspark.sync.table.life import Action, Change, Facts, FolderChange, Loss, Rivalry, next_action, reseeding, verdicts
+from pfspark.sync.table.life import Action, Change, Facts, FolderChange, Loss, Rivalry, next_action, refusals, reseeding, verdicts
 from pfspark.sync.table.life.identity import RECREATED, Finding, find_change
 from pfspark.sync.table.life.key_choice import key_for_reseed
 from pfspark.sync.table.life.observation import Observation, Rebuild
 from pfspark.sync.table.life.rivals import find_rivalry, rows_of_rival
 from pfspark.sync.table.rows.sizing import lazy
+from pfspark.sync.table.state import moves
 
 _REDEFINED = (Change.REBUILT, Change.INCOMPATIBLE, Change.RECREATED)
 
@@ -53,9 +54,14 @@ def rule_on_table(
     """
     observed = reseeding.after_interrupted_reseed(observed)
     finding = _find_table_change(observed)
+    is_load = finding.change in (Change.OVERWRITTEN, Change.REBUILT) and _only_feeds(observed, holds)
+    if is_load and finding.rebuild:
+        finding = Finding(Change.OVERWRITTEN, rebuild=replace(finding.rebuild, redefines=False))
     if finding.change is Change.NONE:
         observed = reseeding.in_extending_generation(observed) or observed
     facts, rebuilt_at = _known_facts(observed, finding, holds)
+    if is_load:
+        facts = replace(facts, rivalry=Rivalry.NONE, has_unapplied_rows=False)
     basis, loss = _basis(observed), ""
     while (action := next_action(facts)) in (Action.COUNT_ROWS, Action.COMPARE_ROWS):
         if action is Action.COMPARE_ROWS:
@@ -68,7 +74,7 @@ def rule_on_table(
     if rebuilt_at and facts.command is None:
         is_approved = bool(facts.loses_too_much) and facts.verdict is Command.APPROVE
         is_sendable = facts.may_send_new_rows or action is not Action.SYNCHRONIZE
-        rebuild = Rebuild(rebuilt_at, finding.rebuild, is_sendable, facts.loses_too_much is not None, is_approved)
+        rebuild = Rebuild(rebuilt_at, finding.rebuild, is_sendable, facts.loses_too_much is not None, is_approved, is_load)
         observed = replace(observed, rebuild=rebuild)
     return Ruling(action, observed, finding, facts, basis, loss)
 
@@ -87,6 +93,27 @@ def _find_table_change(observed: Observation) -> Finding:
     if table is None and reseeding.follows_drop(state, generation):
         return Finding(Change.NONE)
     return find_change(table, state, observed.new_commits)
+
+
+def _only_feeds(observed: Observation, holds: Holds | None) -> bool:
+    """Return whether the table has only ever added its rows to those of the folder, and this call does no more than that.
+
+    Such a table is no copy of the replicated one, so its overwrite or rebuild is a *load*: more rows for the other sites, which
+    compete with none of theirs.
+    """
+    state, options, usual = observed.state, observed.options, observed.request.usual
+    if state is None or state.folder.generation != observed.listing.generation:
+        return False
+    has_received = any(writer != state.folder.writer for writer in state.folder.cursors)
+    may_do_more = options.receives or options.delete or usual.direction != "pull" or usual.delete
+    return not (may_do_more or has_received or _expects_deletions(observed, holds))
+
+
+def _expects_deletions(observed: Observation, holds: Holds | None) -> bool:
+    """Return whether another call of this site is going to send the table's deletions, and to count them against the limit."""
+    has_sent_some = observed.state is not None and observed.state.summary.sends_deletions
+    is_holding_some = holds is not None and Wait.SEND in holds.health.holds
+    return (has_sent_some and observed.request.usual.delete) or is_holding_some
 
 
 def _has_never_replicated(observed: Observation) -> bool:
@@ -141,8 +168,6 @@ def _known_facts(observed: Observation, finding: Finding, holds: Holds | None) -
     request, state, change = observed.request, observed.state, finding.change
     folder = _folder_change(observed, change)
     rivalry, rebuilt_at = find_rivalry(observed, folder, _rebuilt_at(observed, finding))
-    # A state of an earlier release does not say whether deletions are sent, but only such a pass holds any.
-    sends_deletions = bool(state and state.summary.sends_deletions) or bool(holds and Wait.SEND in holds.health.holds)
     has_waiting_rows = bool(observed.tally.waiting.get(Wait.SEND)) or bool(state and state.summary.held)
     # The descriptions (manifests) of the changes in which other sites have sent rows.
     others = [
@@ -157,10 +182,11 @@ def _known_facts(observed: Observation, finding: Finding, holds: Holds | None) -
         command=_command(observed.options),
         verdict=verdicts.on_table(observed, holds) if holds else None,
         sends=observed.options.allowed_to_send,
-        never_deletes=not sends_deletions,
+        never_deletes=not _expects_deletions(observed, holds),
         has_key=bool(state and state.table.key),
         is_redefined=_is_redefined(observed, finding),
-        has_other_writers=bool(others) or state is None,  # a lake that has lost its records may have lost their rows too
+        # A lake that has lost its records may have lost their rows too.
+        has_other_writers=bool(others) or state is None or (change is not Change.NONE and _has_local_rival(observed)),
         has_unsent_edits=any(each.operation for each in observed.user_commits) or has_waiting_rows,
         has_lost_inherited_rows=reseeding.has_lost_inherited_rows(observed),
         has_edits_unseen_by_reseed=reseeding.has_edits_unseen_by_reseed(observed),
@@ -170,6 +196,14 @@ def _known_facts(observed: Observation, finding: Finding, holds: Holds | None) -
         is_reusable = reseeding.has_reusable_records(observed) and _copies_accept_edits(observed)
         facts = replace(facts, has_same_definition=_has_same_definition(observed), has_reusable_records=is_reusable)
     return facts, rebuilt_at
+
+
+def _has_local_rival(observed: Observation) -> bool:
+    """Return whether another table of this store uses the folder too, and may have sent some of its rows."""
+    request, own = observed.request, observed.state and observed.state.folder.writer
+    if not any(each.manifest.has_had_versions and each.manifest.writer != own for each in observed.listing.sets):
+        return False
+    return bool(moves.under_other_names(request, moves.syncs_of(request.store)))
 
 
 def _command(options: Options) -> Command | None:
@@ -237,6 +271,7 @@ def _with_loss(facts: Facts, observed: Observation) -> tuple[Facts, str]:
     assert table is not None
     is_sent_as_edits = facts.change is Change.REBUILT and facts.has_other_writers
     if key := observed.listing.key if is_sent_as_edits else key_for_reseed(observed):
+        refusals.require_key_after_rebuild(observed.request, table, key)
         counts = row_checks.count_valid_rows(lazy(table.hashed_rows(key), ROWS, table.estimated_rows).node)
         [(rows, valid)] = (each.values() for each in evaluator.collect(evaluator.run_few(counts)).to_pylist())
     else:

@@ -25,6 +25,11 @@ from pfspark.sync.table.state.records import Records, read_records
 logger = logging.getLogger(__name__)
 
 
+def syncs_of(store: AnyStore) -> list[Health]:
+    """Return the syncs that the lake has recorded for a store."""
+    return sync_health.read(store.runner.last_snapshot(), org=store.org, store=store.name)
+
+
 def under_other_names(request: Request, syncs: Iterable[Health]) -> list[Health]:
     """Return the syncs that link the request's store and folder to a table of another name, perhaps its former one."""
     store = request.store
@@ -89,7 +94,7 @@ def take_over(request: Request, former: Health, renew: Renew) -> None:
 def follow_move(request: Request, table: TableView | None, renew: Renew) -> bool:
     """Take over the records that a table has under a former name, if any. Return whether there were some."""
     store = request.store
-    syncs = sync_health.read(store.runner.last_snapshot(), org=store.org, store=store.name) if table else []
+    syncs = syncs_of(store) if table else []
     former = next((each for each in under_other_names(request, syncs) if is_same_table(store, each, table)), None)
     if former:
         take_over(request, former, renew)
