@@ -39,11 +39,7 @@ See `pfspark docs python-api` and `pfspark.lake.Lake` for the API, and `pfspark 
 
 from typing import TYPE_CHECKING
 
-from pfspark import aliases
-
 __all__ = ["Lake", "cnset", "cntext", "errors"]
-
-aliases.install()
 
 if TYPE_CHECKING:
     from pfspark import cnset, cntext, errors

@@ -15,8 +15,6 @@ from functools import reduce
 from pyspark.sql import Column, DataFrame, Window
 from pyspark.sql import functions as F
 
-from pfspark import aliases
-
 KEYS = ("origin",)
 """Default key columns: one set per origin."""
 
@@ -82,11 +80,6 @@ def coverage(keys: Sequence[str], *layers: DataFrame) -> DataFrame:
     return _segments(_sweep(ranges, keys, measures), keys, covered, *measures)
 
 
-line = coverage
-"""Alias of `coverage`, kept for compatibility."""
-
-
-@aliases.accepts_released_keywords
 def join_up(ranges: DataFrame, keys: Sequence[str], attributes: Sequence[str]) -> DataFrame:
     """Merge adjacent ranges that have equal attributes.
 
@@ -282,7 +275,6 @@ def within(rows: DataFrame, ranges: DataFrame, keys: Sequence[str]) -> DataFrame
     return rows.join(bounds, list(keys)).where("cn between _min and _max").drop("_min", "_max")
 
 
-@aliases.accepts_released_keywords
 def meet(rows: DataFrame, ranges: DataFrame, keys: Sequence[str]) -> DataFrame:
     """Clip ranges to the ranges they overlap.
 
@@ -384,7 +376,6 @@ def life_of(label: str | Column) -> Column:
     return F.coalesce(F.try_element_at(F.split(_column(label), "~"), F.lit(2)).cast("bigint"), F.lit(1))
 
 
-@aliases.accepts_released_keywords
 def label_of(store: str | Column, incarnation: str | Column) -> Column:
     """Build an origin label.
 

@@ -18,7 +18,6 @@ from bisect import bisect_right
 from collections.abc import Iterable, Iterator, Mapping
 from operator import itemgetter
 
-from pfspark.aliases import accepts_released_keywords
 from pfspark.errors import CnSetError, PfsparkError, UsageError
 
 __all__ = [
@@ -77,7 +76,6 @@ def is_number(text: str) -> bool:
     return match is not None and (match[3] is None or 1 < int(match[3]) <= MAX_LIFE) and int(match[4]) <= MAX_CN
 
 
-@accepts_released_keywords
 def label(store: str, incarnation: int) -> str:
     """Build an origin label.
 
@@ -416,7 +414,6 @@ def _subtract_ranges(ranges: Ranges, removed: Ranges) -> Iterator[tuple[int, int
 _OPERATIONS = {"union": union, "subtract": subtract, "intersect": intersect}
 
 
-@accepts_released_keywords
 def run_set(operation: str, a: str, b: str) -> str:
     """Return the output of `pfspark set OPERATION A B`.
 

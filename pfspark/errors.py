@@ -15,8 +15,6 @@ from __future__ import annotations
 
 from typing import Any
 
-from pfspark.aliases import accepts_released_keywords
-
 
 class NameWarning(UserWarning):
     """A new folder, store or site has a name that is easy to confuse with another, or that had to be shortened."""
@@ -92,7 +90,6 @@ class NoPlaceError(NoLakeError):
     exit_code = 2
 
 
-@accepts_released_keywords
 class DamageError(LakeError):
     """A table's files do not match its Delta log. The `table` and `file` attributes locate the damage."""
 

@@ -12,7 +12,6 @@ from pathlib import Path
 import pytest
 
 from pfspark import Lake, cnset, cntext
-from pfspark.aliases import WithAliases
 
 PUBLIC = {
     f"{owner.__name__}.{name}": function
@@ -53,7 +52,7 @@ def test_manual_lists_each_member_once_with_its_parameters() -> None:
 
 
 def test_parts_of_lake_are_flat_and_share_only_the_context() -> None:
-    parts = [part for part in Lake.__bases__ if not issubclass(part, WithAliases)]
+    parts = Lake.__bases__
     assert {part.__bases__ for part in parts} == {(object,)}
     assert [name for part in parts for name in vars(part) if re.match("_[a-z]", name)] == []
 

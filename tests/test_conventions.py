@@ -15,7 +15,6 @@ from pathlib import Path
 import pytest
 from pyspark.sql import functions
 
-from pfspark.aliases import ALIASES, TABLE_ALIASES
 from pfspark.model.schemas import STORED_TABLES
 
 ROOT = Path(__file__).parents[1]
@@ -71,10 +70,6 @@ SERVERLESS = {
 OLDEST_SPARK = (4, 0)
 """The Spark version of the oldest supported runtime, Databricks Runtime 17.3 LTS."""
 PROFILES = {"exchange_2000", "exchange_2003", "exchange_2007", "modern"}
-TAKE_A_TABLE_NAME = {
-    "append", "exists", "frame", "input_schema", "load_from", "node", "records", "relation", "replace", "rule", "schema_of",
-    "source", "table", "values", "where",
-}  # fmt: skip
 LOCALITY = {
     "REMOTE", "delta_rs_path", "driver", "driver_files", "files_are_local", "is_absolute_directory", "is_readable_on_driver",
     "isabs", "local_folder", "lookup_cost", "may_be_shared", "unambiguous_local_folder",
@@ -216,15 +211,6 @@ def exchange_versions_differ_by_data(module: str, tree: ast.AST) -> Iterator[str
                 yield f"line {node.lineno} branches on the Exchange version: read a profile option from `clock` instead"
 
 
-def tables_are_not_collected(module: str, tree: ast.AST) -> Iterator[str]:
-    if not module.startswith("pfspark"):
-        return
-    for node in ast.walk(tree):
-        is_read = isinstance(node, ast.Subscript) or (isinstance(node, ast.Attribute) and node.attr in ("get", "items", "values"))
-        if is_read and isinstance(node.value, ast.Attribute) and node.value.attr in ("tables", "made", "world"):
-            yield f"line {node.lineno} reads .{node.value.attr}, which collects a whole table: pass its relation to a rule"
-
-
 def phases_bind_each_name_once(module: str, tree: ast.AST) -> Iterator[str]:
     if not module.startswith(PHASES):
         return
@@ -236,20 +222,6 @@ def phases_bind_each_name_once(module: str, tree: ast.AST) -> Iterator[str]:
                     if node.id in seen:
                         yield f"line {node.lineno} binds {node.id} again: give each DataFrame its own name"
                     seen.add(node.id)
-
-
-def aliases_are_not_imported(module: str, tree: ast.AST) -> Iterator[str]:
-    for line, target in imports(tree):
-        package, *parts = target.split(".")
-        if package == "pfspark" and any(".".join(parts[: length + 1]) in ALIASES for length in range(len(parts))):
-            yield f"line {line} imports {target}: use its current path, which `pfspark.aliases` lists"
-
-
-def tables_have_their_stored_names(module: str, tree: ast.AST) -> Iterator[str]:
-    for call in calls(tree):
-        name = getattr(call.args[0], "value", None) if call.args else None
-        if callee(call) in TAKE_A_TABLE_NAME and isinstance(name, str) and name in TABLE_ALIASES:
-            yield f"line {call.lineno} names the table {name!r}: use {TABLE_ALIASES[name]!r}"
 
 
 def edits_have_one_writer(module: str, tree: ast.AST) -> Iterator[str]:
@@ -317,7 +289,6 @@ def reads_a_table(call: ast.Call) -> bool:
 
 
 CHECKS: list[Callable[[str, ast.AST], Iterator[str]]] = [
-    aliases_are_not_imported,
     backend_parts_stay_small,
     code_runs_on_oldest_spark,
     code_runs_on_serverless,
@@ -329,8 +300,6 @@ CHECKS: list[Callable[[str, ast.AST], Iterator[str]]] = [
     only_the_choice_of_backend_asks_where_a_lake_is,
     phases_bind_each_name_once,
     rules_are_pure,
-    tables_are_not_collected,
-    tables_have_their_stored_names,
 ]
 
 
@@ -374,12 +343,6 @@ def test_source_follows_convention(check: Callable[[str, ast.AST], Iterator[str]
         ("pfspark.rules.state", "x = F.when(F.col('profile') == 'exchange_2000', 1)", "branches on the Exchange version"),
         ("pfspark.config.policy", "match profile:\n    case 'modern': pass", "line 2 branches on the Exchange version"),
         ("pfspark.replication.phases.delivery", "def f():\n    a = 1\n    a = 2", "line 3 binds a again"),
-        ("pfspark.query.state.gaps", "x = state.tables['backfill_array']", "reads .tables, which collects a whole table"),
-        ("pfspark.query.state.gaps", "x = state.node('array')", "names the table 'array': use 'backfill_array'"),
-        ("pfspark.lake.rounds", "x = result.made.get('changes')", "reads .made, which collects"),
-        ("pfspark.lake.rounds", "x = result.world['in_flight']", "reads .world, which collects"),
-        ("pfspark.sim.player", "from pfspark.between import Between", "imports pfspark.between.Between"),
-        ("pfspark.sim.player", "from pfspark import words", "imports pfspark.words"),
         ("pfspark.lake.items", "context.tables.append('edits', rows)", "appends to `edits`: call `edit_writer"),
         ("pfspark.storage.scratch", "if tables.location.path is None: pass", "uses tables.location.path: add a method"),
         ("pfspark.storage.scratch", "x = isinstance(location, DirectoryLocation)", "tests the kind of a location"),

@@ -20,7 +20,6 @@ import os
 from datetime import timedelta
 from types import TracebackType
 
-from pfspark.aliases import accepts_released_keywords
 from pfspark.errors import PfsparkError
 from pfspark.lake.configuration.directory import Directory
 from pfspark.lake.configuration.organizations import Organizations
@@ -49,7 +48,6 @@ from pfspark.lake.switchover import Switchover
 from pfspark.lake.sync import Sync
 from pfspark.lake.undeletion import Undeletion
 from pfspark.lake.whatif import WhatIf
-from pfspark.lake.wrappers.former_members import WithFormerMembers
 from pfspark.lake.wrappers.query_scopes import with_scratch_scopes
 from pfspark.lake.wrappers.recent_checks import with_reused_checks
 from pfspark.lake.wrappers.type_checks import type_checked
@@ -69,14 +67,13 @@ _STATUS_ERRORS = (PfsparkError, OSError, *SPARK_ERRORS)
 """The errors of a damaged or unreachable lake. After one of them, the display omits the lake's status."""
 
 
-@accepts_released_keywords  # outermost, so that the types are checked under the current names
 @with_scratch_scopes
 @with_reused_checks
 @type_checked
 class Lake(
     Directory, Organizations, Folders, Replicas, Items, Imports, Exports, Rounds, DataFrameQueries, RecordQueries, Sql,
     HostQueries, Diagnostics, WhatIf, Maintenance, Restores, Submission, Documents, Sync, Search, Undeletion,
-    Publishing, Replicate, TableConflicts, Switchover, WithFormerMembers,
+    Publishing, Replicate, TableConflicts, Switchover,
 ):  # fmt: skip
     """A set of Delta tables that holds the replication state of one or more organizations.
 

@@ -3,10 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from functools import partial
-from typing import TYPE_CHECKING
 
-from pfspark import aliases
 from pfspark.errors import UsageError
 from pfspark.lake.context import LakeContext, When
 from pfspark.lake.editing import copying
@@ -198,7 +195,3 @@ def _body(body: bytes | str) -> bytes:
         return body.encode()
     except UnicodeEncodeError:
         raise UsageError(f"Cannot encode body {body[:60]!r} as UTF-8. Use valid UTF-8 text or bytes.") from None
-
-
-if not TYPE_CHECKING:
-    __getattr__ = partial(aliases.renamed, __name__)

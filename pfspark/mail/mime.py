@@ -17,7 +17,6 @@ from enum import StrEnum
 from typing import NamedTuple
 
 from pfspark.mail.charsets import decode_raw, decode_words
-from pfspark.mail.dates import YEARS as YEARS
 from pfspark.mail.dates import parse_date
 
 logger = logging.getLogger(__name__)

@@ -8,13 +8,12 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from datetime import timedelta
-from functools import partial
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from pyspark.sql import DataFrame, Window
 from pyspark.sql import functions as F
 
-from pfspark import aliases, cnset
+from pfspark import cnset
 from pfspark.model.constants import Outcome, RoundKind
 from pfspark.model.keys import CNSET_KEY, FOLDER_KEY, PEER_KEY, REPLICA_KEY, STORE_KEY
 from pfspark.model.schemas import STATE_TABLES, TABLES
@@ -157,7 +156,3 @@ def _compacted_state(snapshot: Snapshot, evaluator: Evaluator, sizes: Mapping[st
         if rows.estimated_rows > MAX_ROWS_PER_FILE
         or sizes[name] - rows.estimated_rows >= max(MIN_SUPERSEDED, sizes[name] * MIN_SUPERSEDED_SHARE)
     }
-
-
-if not TYPE_CHECKING:
-    __getattr__ = partial(aliases.renamed, __name__)

@@ -5,15 +5,12 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from pfspark.aliases import WithAliases, accepts_released_keywords
-
 if TYPE_CHECKING:
     from pyspark.sql import DataFrame
 
 
-@accepts_released_keywords
 @dataclass(frozen=True)
-class Hierarchy(WithAliases):
+class Hierarchy:
     """Each store's view of the hierarchy: folder properties, folders and replica lists."""
 
     folder_properties: DataFrame
@@ -21,9 +18,8 @@ class Hierarchy(WithAliases):
     replica_lists: DataFrame
 
 
-@accepts_released_keywords
 @dataclass(frozen=True)
-class RoundInputs(WithAliases):
+class RoundInputs:
     """The inputs of a round: the directory, pending edits and each store's replication state (`state_schemas.VIEWS`).
 
     `in_flight_statuses` has the status parts of the messages in `in_flight`, and `agenda` the scheduled tasks.
@@ -59,9 +55,8 @@ class RoundInputs(WithAliases):
         return Hierarchy(self.folder_properties, self.hierarchy, self.replica_lists)
 
 
-@accepts_released_keywords
 @dataclass(frozen=True)
-class RoundOutputs(WithAliases):
+class RoundOutputs:
     """The outputs of a round: new table rows, and rows that replace state by key (`state_schemas.REPLACEMENT_KEYS`).
 
     `named` has further `backfill` rows, for the stores that must respond to a status request. `dirty` has the keys of the

@@ -11,10 +11,7 @@ Ranges are inclusive, `cn_min` to `cn_max`. `origin` and `about` are replica lab
 from __future__ import annotations
 
 from collections import ChainMap
-from functools import partial
-from typing import TYPE_CHECKING
 
-from pfspark import aliases
 from pfspark.model.constants import PRIORITIES, Action, Flag, MappingKind, Outcome, ReplicaStatus, RoundKind, TaskKind
 from pfspark.model.keys import EDIT_KEY, TASK_KEY
 from pfspark.model.state_schemas import REPLACEMENT_KEYS, VIEWS
@@ -445,6 +442,3 @@ at | timestamp | when the verification began
 STORED_TABLES = ChainMap(TABLES, OPTIONAL_TABLES)
 TABLES_AND_VIEWS = ChainMap(TABLES, OPTIONAL_TABLES, VIEWS)
 """All tables and views by name, without the intermediate schemas. A state table has its stored columns here."""
-
-if not TYPE_CHECKING:
-    __getattr__ = partial(aliases.renamed, __name__)

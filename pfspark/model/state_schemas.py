@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-from pfspark.aliases import ByTableName
 from pfspark.model.keys import EDIT_KEY, MESSAGE_KEY, PEER_KEY, REPLICA_KEY, TASK_KEY
 from pfspark.model.table import RANGE, STAMP, STATUS_RANGE, Table, by_name, columns
 
-_VIEWS = by_name(
+VIEWS = by_name(
     [
         Table(
             "clock",
@@ -224,22 +223,19 @@ silent | timestamp | when the peer counts as unavailable unless a message arrive
         ),
     ]
 )
-VIEWS = ByTableName(_VIEWS)
 """The inputs of a round. A state table has its current rows here, without the stored columns `deleted` and `round`."""
 
-REPLACEMENT_KEYS = ByTableName(
-    {
-        "folder_properties": REPLICA_KEY,
-        "hierarchy": REPLICA_KEY,
-        "replica_lists": REPLICA_KEY,
-        "replicas": REPLICA_KEY,
-        "backfill_array": REPLICA_KEY,
-        "agenda": TASK_KEY,
-        "peer_contacts": PEER_KEY,
-        "peer_incarnations": (*REPLICA_KEY, "peer"),
-        "state": REPLICA_KEY,
-        "in_flight": (*MESSAGE_KEY, "recipient"),
-        "deferred_edits": EDIT_KEY,
-    }
-)
+REPLACEMENT_KEYS = {
+    "folder_properties": REPLICA_KEY,
+    "hierarchy": REPLICA_KEY,
+    "replica_lists": REPLICA_KEY,
+    "replicas": REPLICA_KEY,
+    "backfill_array": REPLICA_KEY,
+    "agenda": TASK_KEY,
+    "peer_contacts": PEER_KEY,
+    "peer_incarnations": (*REPLICA_KEY, "peer"),
+    "state": REPLICA_KEY,
+    "in_flight": (*MESSAGE_KEY, "recipient"),
+    "deferred_edits": EDIT_KEY,
+}
 """The replacement key of each view. A round's output rows replace all earlier rows with the same key."""

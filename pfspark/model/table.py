@@ -5,8 +5,6 @@ from __future__ import annotations
 from collections.abc import Iterable
 from dataclasses import dataclass
 
-from pfspark.aliases import WithAliases
-
 STABLE_JSON = {"ignoreNullFields": "true"}
 """Options of `to_json` for text that is hashed or compared. A session setting can change their defaults."""
 EXACT_JSON = {**STABLE_JSON, "timestampFormat": "yyyy-MM-dd HH:mm:ss.SSSSSS"}
@@ -30,7 +28,7 @@ MESSAGE_TYPES = (
 
 
 @dataclass(frozen=True)
-class Column(WithAliases):
+class Column:
     """A column's name, Spark type and description."""
 
     name: str
@@ -39,7 +37,7 @@ class Column(WithAliases):
 
 
 @dataclass(frozen=True)
-class Table(WithAliases):
+class Table:
     """The schema of a table, view or intermediate result, with its row description, key, and writer or source."""
 
     name: str

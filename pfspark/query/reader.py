@@ -14,7 +14,6 @@ from typing import Any
 import pyarrow as pa
 from pyspark.sql import DataFrame
 
-from pfspark.aliases import WithAliases
 from pfspark.config.policy import OPTIONS, Policy, load_profile, text_of
 from pfspark.config.resources import conf_folder
 from pfspark.config.schedules import RoundGrid
@@ -39,7 +38,7 @@ PEER_SUMMARY = ("host", "reachable", "read_until", "lag_rounds", "lag_s", "await
 
 
 @dataclass(frozen=True)
-class SnapshotReader(WithAliases):
+class SnapshotReader:
     """A reader of a lake as of one round. Nothing is loaded until it is queried."""
 
     snapshot: Snapshot
@@ -90,11 +89,6 @@ class SnapshotReader(WithAliases):
     def next_due(self) -> Mapping[str, datetime]:
         """When work is next due, for each organization that has any."""
         return self.load_next_due()
-
-    @property
-    def world(self) -> Mapping[str, pa.Table]:
-        """The state as Arrow tables, for API users. Reading an entry collects the whole table; `frame` does not."""
-        return self._resolved.tables
 
     @cached_property
     def _resolved(self) -> ReplicationState:

@@ -7,8 +7,8 @@ from functools import cache
 
 from pyspark.sql import DataFrame
 
-from pfspark import aliases
 from pfspark.model.intermediate_schemas import INTERMEDIATE_SCHEMAS
+from pfspark.model.schemas import STATE_TABLES
 from pfspark.model.state_schemas import REPLACEMENT_KEYS
 from pfspark.replication import pipeline, tree_rebuild
 from pfspark.replication.recovery import follow_merge_policy
@@ -16,7 +16,7 @@ from pfspark.replication.state import BY_FOLDER, SCHEMAS, Clocks, ReplicationSta
 from pfspark.rules import intake, receiving, scope, transfer, transitions
 from pfspark.rules.dataframe_ops import in_folders, in_ranges, union_all
 from pfspark.spark.data.conversion import schema_of, struct
-from pfspark.spark.data.relation import ArrowTables, Relation
+from pfspark.spark.data.relation import Relation
 from pfspark.spark.graph.dag import phase, source
 from pfspark.spark.jobs.threads import inheriting_thread_pool
 
@@ -27,7 +27,7 @@ READERS = 4
 """Tables that are read concurrently."""
 
 
-def advance(state: ReplicationState, clocks: Clocks) -> ArrowTables:
+def advance(state: ReplicationState, clocks: Clocks) -> dict[str, Relation]:
     """Run a round and apply it to `state`. Return its outputs (`round_data.RoundOutputs`) and the new rows of the state tables.
 
     `clocks` has the time and policy of each organization that takes part.
@@ -44,10 +44,12 @@ def advance(state: ReplicationState, clocks: Clocks) -> ArrowTables:
     statuses = state.relation("in_flight_statuses").union(results["messages"])
     still_needed = transitions.statuses_in_flight(statuses.node, in_flight=state.table("in_flight").materialized().node)
     state.defer("in_flight_statuses", still_needed)
-    # A state table's name selects its update. The output from which that was derived stays under the released key.
-    rows = {aliases.released_table(name): results[name] for name in outputs} | state.take_unsaved()
-    evaluator = state.evaluator
-    return ArrowTables(rows, rows.__getitem__, lambda: evaluator.spark)
+    return {output_key(name): results[name] for name in outputs} | state.take_unsaved()
+
+
+def output_key(name: str) -> str:
+    """Return the key of a field of `RoundOutputs` in the result of `advance`, where a state table's name selects its update."""
+    return f"computed {name}" if name in STATE_TABLES else name
 
 
 def preview(state: ReplicationState, clocks: Clocks, nodes: Mapping[str, DataFrame]) -> dict[str, Relation]:

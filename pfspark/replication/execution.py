@@ -16,7 +16,7 @@ from pfspark.replication.head import Head
 from pfspark.replication.recovery import admit
 from pfspark.replication.state import ReplicationState
 from pfspark.replication.state_table import combine_updates
-from pfspark.spark.data.relation import ArrowTables, Relation
+from pfspark.spark.data.relation import Relation
 from pfspark.storage.failures import SPARK_ERRORS, as_damage_error, error_text, short_cause
 
 
@@ -54,9 +54,9 @@ def prepare(head: Head, state: ReplicationState, round_times: Mapping[str, datet
     return admit(state, round_times, {org: stores for org, stores in head.reconfigured.items() if org in round_times})
 
 
-def stored_outputs(results: ArrowTables) -> dict[str, Relation]:
+def stored_outputs(results: Mapping[str, Relation]) -> dict[str, Relation]:
     """Return a round's outputs by Delta table. The `named` events, which record status responders, go into `backfill`."""
-    outputs = {name: results.relation(name) for name in results}
+    outputs = dict(results)
     outputs["backfill"] = outputs["backfill"].union(outputs.pop("named"))
     return outputs
 

@@ -464,7 +464,7 @@ class Runner:
         state_copy = head.state.copy()
         incoming = self.exchange.pull(head, state_copy, peers, round_times, dry_run=True)
         outputs = incoming.added_to(execute_round(head, state_copy, round_times, self.disconnected))
-        return RoundResult.of(None, round_times, outputs, state_copy)
+        return RoundResult(None, round_times, outputs, state_copy)
 
     def _take_over(self, head: Head, writer: LedgerWriter) -> Head:
         """Before the first write, fence out other writers and migrate an older format. Return the updated head."""
@@ -557,7 +557,7 @@ class Runner:
         )
         head.mark_committed(writer.record(row), outputs.get("receipts"))
         stored = {name: _read_back(head.snapshot, name, outputs[name]) for name in appended.digests}
-        return RoundResult.of(number, round_times, {**outputs, **stored}, head.state)
+        return RoundResult(number, round_times, {**outputs, **stored}, head.state.copy())
 
 
 def _read_back(snapshot: Snapshot, name: str, rows: Relation) -> Relation:

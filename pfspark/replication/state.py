@@ -13,7 +13,6 @@ import pyarrow as pa
 from pyspark.sql import DataFrame, SparkSession
 from pyspark.sql.types import BooleanType, StructField, StructType
 
-from pfspark.aliases import ByTableName, WithAliases, current_table, with_released_keys
 from pfspark.model.intermediate_schemas import INTERMEDIATE_SCHEMAS
 from pfspark.model.round_data import RoundInputs
 from pfspark.model.schemas import STATE_TABLES, SUBMISSION_COLUMNS
@@ -21,7 +20,7 @@ from pfspark.model.state_schemas import REPLACEMENT_KEYS
 from pfspark.replication.state_table import StateTable, combine_updates
 from pfspark.rules import scheduling
 from pfspark.spark.data.conversion import Session, input_schema, struct
-from pfspark.spark.data.relation import ArrowTables, Relation
+from pfspark.spark.data.relation import Relation
 from pfspark.spark.execution.evaluator import Evaluator
 from pfspark.spark.scratch.checkpoint import CHECKPOINTS, Materializer
 
@@ -37,13 +36,11 @@ _UNUSED_COLUMNS = {
 
 ROUND_INPUTS = tuple(field.name for field in fields(RoundInputs))
 
-SCHEMAS = ByTableName(
-    {
-        **{name: input_schema(name, _UNUSED_COLUMNS.get(name, ())) for name in ROUND_INPUTS if name != "ingested_edit_ids"},
-        "ingested_edit_ids": struct(INTERMEDIATE_SCHEMAS["edit_ids"].ddl),
-        "deferred_edits": input_schema("edits", _UNUSED_COLUMNS["edits"]),
-    }
-)
+SCHEMAS = {
+    **{name: input_schema(name, _UNUSED_COLUMNS.get(name, ())) for name in ROUND_INPUTS if name != "ingested_edit_ids"},
+    "ingested_edit_ids": struct(INTERMEDIATE_SCHEMAS["edit_ids"].ddl),
+    "deferred_edits": input_schema("edits", _UNUSED_COLUMNS["edits"]),
+}
 """The schema of each table of the state.
 
 `deferred_edits` has the edits that the last round left pending; `edits` also has those submitted since.
@@ -71,7 +68,7 @@ class Work(NamedTuple):
     send: datetime | None = None
 
 
-class ReplicationState(WithAliases):
+class ReplicationState:
     """The state of all stores. A small table is cached on the driver; a large one stays in Delta or in scratch storage."""
 
     def __init__(self, spark: Session, rows: Mapping[str, Rows] | None = None, materializer: Materializer = CHECKPOINTS) -> None:
@@ -82,9 +79,8 @@ class ReplicationState(WithAliases):
         self._deferred: dict[str, tuple[StateTable, DataFrame]] = {}
         self.merge_policies: dict[str, str] = {}
         """The `hierarchy_merge` policy with which each organization's trees were built, where it is known."""
-        inputs = {current_table(name): table_rows for name, table_rows in (rows or {}).items()}
         for name in SCHEMAS:
-            self.replace(name, inputs.get(name, ()))
+            self.replace(name, (rows or {}).get(name, ()))
 
     @property
     def spark(self) -> SparkSession:
@@ -96,12 +92,6 @@ class ReplicationState(WithAliases):
         """How large results are kept."""
         return self.evaluator.materializer
 
-    @property
-    def tables(self) -> ArrowTables:
-        """The present content as Arrow tables, for API users. Code in the package uses `relation` or `node` instead."""
-        frozen = self.copy()
-        return ArrowTables(with_released_keys(dict.fromkeys(ROUND_INPUTS)), frozen.relation, lambda: frozen.spark)
-
     def copy(self) -> ReplicationState:
         """Return an independent state with the same content. No rows are copied."""
         other = copy(self)
@@ -111,7 +101,7 @@ class ReplicationState(WithAliases):
 
     def table(self, name: str) -> StateTable:
         """Return a table with its caches."""
-        return self._tables[current_table(name)]
+        return self._tables[name]
 
     def relation(self, name: str) -> Relation:
         """Return the current rows of a table."""
@@ -138,7 +128,7 @@ class ReplicationState(WithAliases):
 
     def load_from(self, name: str, load: Callable[[], Relation]) -> None:
         """Replace a table with rows that are loaded on first use."""
-        self._tables[current_table(name)] = StateTable(self.evaluator, REPLACEMENT_KEYS.get(name, ()), cache(load))
+        self._tables[name] = StateTable(self.evaluator, REPLACEMENT_KEYS.get(name, ()), cache(load))
 
     def defer(self, name: str, rows: DataFrame) -> None:
         """Replace a table with a graph node. It is computed on first use, or together with the next `summarize`."""
@@ -147,11 +137,11 @@ class ReplicationState(WithAliases):
 
     def reload_from(self, name: str, load: Callable[[], Relation]) -> None:
         """Switch an uncached table to `load`, which must return the same rows, so that its scratch data can be released."""
-        self._tables[current_table(name)] = self.table(name).reloaded(load)
+        self._tables[name] = self.table(name).reloaded(load)
 
     def replace(self, name: str, rows: Rows) -> None:
         """Replace the content of a table in memory only. Unlike an `update`, the change is not written to the lake."""
-        self._tables[current_table(name)] = StateTable(self.evaluator, REPLACEMENT_KEYS.get(name, ()), self._relation(name, rows))
+        self._tables[name] = StateTable(self.evaluator, REPLACEMENT_KEYS.get(name, ()), self._relation(name, rows))
 
     def append(self, name: str, rows: Rows) -> None:
         """Add rows to a table in memory only. Unlike an `update`, the change is not written to the lake."""
@@ -165,7 +155,7 @@ class ReplicationState(WithAliases):
 
     def update(self, updates: Mapping[str, Relation]) -> None:
         """Apply materialized updates (`rules.transitions`). Rows without a `deleted` column replace the rows of their keys."""
-        for name, rows in zip(map(current_table, updates), updates.values(), strict=True):
+        for name, rows in updates.items():
             if rows.is_empty:
                 continue
             marked = rows if "deleted" in rows.columns.names else rows.with_constant("deleted", False)

@@ -9,7 +9,6 @@ from dataclasses import replace
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any
 
-from pfspark.aliases import ByTableName, accepts_released_keywords
 from pfspark.config.policy import differences, load_profile
 from pfspark.config.resources import conf_folder
 from pfspark.model.constants import RoundKind
@@ -20,9 +19,8 @@ from pfspark.replication.execution import stored_outputs
 from pfspark.replication.head import Head
 from pfspark.replication.state import SCHEMAS, ReplicationState
 from pfspark.sim.scenario import Scenario
-from pfspark.spark.data.arrow_keys import TablesByName
 from pfspark.spark.data.conversion import rows_of, schema_of
-from pfspark.spark.data.relation import ArrowTables, Relation
+from pfspark.spark.data.relation import Relation
 from pfspark.spark.execution.evaluator import Evaluator
 from pfspark.spark.scratch.spill import FILE_MATERIALIZER
 from pfspark.storage.rounds.ledger import LEDGER, LedgerRow, RestoredStore
@@ -34,7 +32,6 @@ if TYPE_CHECKING:
     from pyspark.sql import SparkSession
 
 
-@accepts_released_keywords
 class LakeWriter:
     """A `sim.player.Record` that writes a simulation to a lake, which can then be queried and run like any other."""
 
@@ -60,14 +57,14 @@ class LakeWriter:
             name: Relation.of(dated.get(name, ()), schema_of(name, ("round",))) for name in ("changes", "state", "replicas")
         }
         for name in STATE_TABLES:
-            initial[name] = Relation.of(ByTableName(rows).get(name, ()), SCHEMAS[name]).with_constant("deleted", False)
+            initial[name] = Relation.of(rows.get(name, ()), SCHEMAS[name]).with_constant("deleted", False)
         self._write(initial, {}, {})
 
     def round(
         self,
         round_times: Mapping[str, datetime],
         edits: Sequence[Mapping[str, Any]],
-        outputs: TablesByName,
+        outputs: Mapping[str, Relation],
         due: Mapping[str, datetime],
         suspended: Collection[str],
     ) -> None:
@@ -75,7 +72,6 @@ class LakeWriter:
         self._write_suspensions(round_times, suspended)
         if edits:
             self._tables.writer.append("edits", rows_of("edits", edits))
-        assert isinstance(outputs, ArrowTables)
         self._write(stored_outputs(outputs), round_times, due)
 
     def restored(self, org: str, store: str, to: datetime, now: datetime, state: ReplicationState) -> None:

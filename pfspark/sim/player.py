@@ -10,38 +10,30 @@ from collections import defaultdict
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime
-from functools import partial
 from itertools import count
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import Any, Protocol
 
 from pyspark.sql import DataFrame, SparkSession
 
-from pfspark import aliases
 from pfspark.model.output_schemas import JsonRecord
-from pfspark.model.units import TICK as TICK  # re-exported for compatibility
 from pfspark.query import json_records
 from pfspark.query.folders.folder_names import FolderNames
 from pfspark.replication import recovery
 from pfspark.replication.advance import advance
 from pfspark.replication.state import SCHEMAS, ReplicationState, due_times
 from pfspark.sim import initial_state, output
-from pfspark.sim.output import ends as ends
 from pfspark.sim.run_state import ScenarioRun
 from pfspark.sim.scenario import Scenario
 from pfspark.sim.steps import Step
 from pfspark.sim.why_steps import WhyHistory
 from pfspark.spark.data.conversion import rows_of
-from pfspark.spark.data.relation import ArrowTables
+from pfspark.spark.data.relation import Relation
 from pfspark.spark.graph.dag import rule
 from pfspark.spark.jobs import labels
 from pfspark.spark.scratch.checkpoint import CHECKPOINTS, Materializer
 from pfspark.spark.scratch.scopes import scoped
 
-if not TYPE_CHECKING:
-    __getattr__ = partial(aliases.renamed, __name__)
 
-
-@aliases.accepts_released_keywords
 class Record(Protocol):
     """A sink that persists the rounds of a simulation."""
 
@@ -52,7 +44,7 @@ class Record(Protocol):
         self,
         round_times: Mapping[str, datetime],
         edits: Sequence[initial_state.Row],
-        outputs: ArrowTables,
+        outputs: Mapping[str, Relation],
         due: Mapping[str, datetime],
         suspended: Collection[str],
     ) -> None:
@@ -80,11 +72,10 @@ def play(
             rows[name] += table_rows
     state = ReplicationState(spark, rows, materializer)
     if record:
-        record.begin(aliases.with_released_keys({name: rows[name] for name in SCHEMAS}))
+        record.begin({name: rows[name] for name in SCHEMAS})
     yield from play_on(state, {scenario.name: ScenarioRun(scenario) for scenario in scenarios}, record)
 
 
-@aliases.accepts_released_keywords
 @scoped
 def play_on(state: ReplicationState, runs: Mapping[str, ScenarioRun], record: Record | None = None) -> Iterator[JsonRecord]:
     """Continue the organizations in `runs` from `state`, and yield their records."""
@@ -92,16 +83,15 @@ def play_on(state: ReplicationState, runs: Mapping[str, ScenarioRun], record: Re
     names = _NameCache(state, runs)
     for result in rounds(state, runs, history, record):
         yield from _records(state, runs, history, result, names.current())
-    yield from ends(state, runs)
+    yield from output.ends(state, runs)
 
 
-@aliases.accepts_released_keywords
 @dataclass(frozen=True)
-class Played(aliases.WithAliases):
+class Played:
     """The result of a round: each organization's `clock` row, without `org`, and the new rows of every table."""
 
     clock: Mapping[str, Mapping[str, Any]]
-    outputs: ArrowTables
+    outputs: Mapping[str, Relation]
 
     @property
     def turns(self) -> dict[str, datetime]:
@@ -109,7 +99,6 @@ class Played(aliases.WithAliases):
         return {org: columns["now"] for org, columns in self.clock.items()}
 
 
-@aliases.accepts_released_keywords
 @scoped
 def rounds(
     state: ReplicationState, runs: Mapping[str, ScenarioRun], history: WhyHistory, record: Record | None = None
@@ -180,7 +169,7 @@ def _round(
     clock = {org: runs[org].clock_row() for org in round_times}
     outputs = advance(state, clock)
     history.record_round(outputs, edits, round_times, indexes)
-    for row in state.evaluator.collect(_violation_counts(outputs.relation("violations").node)).to_pylist():
+    for row in state.evaluator.collect(_violation_counts(outputs["violations"].node)).to_pylist():
         runs[row["org"]].violations[row["check"]] += row["count"]
     for org in round_times:
         runs[org].save_backup(state)
@@ -201,8 +190,8 @@ def _records(
 ) -> Iterator[JsonRecord]:
     """Yield a round's refusals and messages, and then the results of its `show` and `why` steps."""
     outputs, round_times = result.outputs, result.turns
-    yield from output.refusals(state, outputs.relation("receipts"))
-    yield from json_records.messages(state, outputs.relation("messages"), names)
+    yield from output.refusals(state, outputs["receipts"])
+    yield from json_records.messages(state, outputs["messages"], names)
     yield from output.show_records(state, {org: runs[org] for org in round_times})
     if why_steps := {org: runs[org].why_steps for org in round_times if runs[org].why_steps}:
         now = rows_of("clock", ({"org": org, **columns} for org, columns in result.clock.items()))

@@ -6,7 +6,6 @@ from collections import Counter
 from dataclasses import replace
 from datetime import datetime, timedelta
 
-from pfspark.aliases import WithAliases
 from pfspark.model.output_schemas import JsonRecord
 from pfspark.model.units import TICK
 from pfspark.replication.state import ReplicationState
@@ -15,7 +14,7 @@ from pfspark.sim.scenario import Scenario
 from pfspark.sim.steps import Step
 
 
-class ScenarioRun(WithAliases):
+class ScenarioRun:
     """One organization during a simulation: the effects of its steps so far, and the time of its next round.
 
     Round k is scheduled at the scenario time `start + k * interval`. For the last round, `round_index` is k and `time` is that

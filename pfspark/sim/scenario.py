@@ -7,37 +7,24 @@ later, by the replication rules.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from datetime import datetime, timedelta
-from functools import cache, partial
+from functools import cache
 from itertools import permutations
 from pathlib import Path
 from typing import Any
 
 from pfspark import cntext
-from pfspark.aliases import WithAliases
 from pfspark.config.files import grammar, values
 from pfspark.config.files.documents import parse_toml, text_of
 from pfspark.config.files.properties import DEFAULT_SITE
 from pfspark.config.files.topology import Link, folders_by_path, parse_links, parse_stores
 from pfspark.config.policy import DEFAULT_PROFILE, Policy, load_profile, override
 from pfspark.errors import ProfileError, ScenarioError, UsageError
-from pfspark.model import constants
 from pfspark.model.units import invalid_value
 from pfspark.sim import steps
 from pfspark.sim.steps import Step
-
-
-def _parse_property(name: str, value: object) -> Any:
-    return grammar.FolderProperties.read({name: value}).properties()[name]
-
-
-# Names kept for compatibility.
-FOLDER_PROPERTIES = {name: partial(_parse_property, name) for name in grammar.FolderProperties.model_fields}
-FolderRef = steps.FolderRef
-LARGEST = constants.BIGINT_LIMIT
-MOST_POSTED = grammar.MAX_ITEMS
 
 
 @dataclass(frozen=True)
@@ -70,7 +57,7 @@ class Fault:
     late: timedelta = timedelta(0)
 
 
-@dataclass(frozen=True, init=False)
+@dataclass(frozen=True)
 class Folder:
     """A folder that all stores know at the start. The changes in `holds` are already fully replicated."""
 
@@ -80,46 +67,9 @@ class Folder:
     """The properties that are set. An explicit age limit of None means that items never expire, regardless of the policy."""
     holds: cntext.CnSet
 
-    def __init__(
-        self,
-        path: str,
-        replicas: tuple[str, ...],
-        properties: Mapping[str, Any] | None = None,
-        holds: cntext.CnSet | None = None,
-        *,
-        schedule: str | None = None,
-        size_limit: int | None = None,
-        age_limit: timedelta | None = None,
-        conflict: int | None = None,
-    ) -> None:
-        """Create a folder. Each keyword-only argument that is not None sets the property of the same name."""
-        keywords = {"schedule": schedule, "size_limit": size_limit, "age_limit": age_limit, "conflict": conflict}
-        merged = {**(properties or {}), **{name: value for name, value in keywords.items() if value is not None}}
-        vars(self).update(path=path, replicas=replicas, properties=merged, holds=holds or {})  # frozen: no assignment
-
-    @property
-    def schedule(self) -> str | None:
-        """The replication schedule, or None if the folder has none."""
-        return self.properties.get("schedule")
-
-    @property
-    def size_limit(self) -> int | None:
-        """The size limit in bytes, or None if the folder has none."""
-        return self.properties.get("size_limit")
-
-    @property
-    def age_limit(self) -> timedelta | None:
-        """The age limit of items, or None if the folder has none."""
-        return self.properties.get("age_limit")
-
-    @property
-    def conflict(self) -> int | None:
-        """The conflict resolution method, or None if the folder has none."""
-        return self.properties.get("conflict")
-
 
 @dataclass(frozen=True)
-class Scenario(WithAliases):
+class Scenario:
     """A parsed scenario file: an organization, its initial state, and its steps by time and then file order."""
 
     name: str
@@ -150,10 +100,6 @@ class Scenario(WithAliases):
                     lost, twice, late = effects.get(route, (0.0, 0.0, timedelta(0)))
                     effects[route] = max(lost, fault.lost), max(twice, fault.twice), max(late, fault.late)
         return effects
-
-    def rounds(self) -> Iterator[datetime]:
-        """Return the scheduled round times: one every `interval`, from `start` up to and including `end`."""
-        return (self.start + index * self.interval for index in range((self.end - self.start) // self.interval + 1))
 
     def skipped_steps(self) -> list[Step]:
         """Return the steps that never run because they follow the last round."""

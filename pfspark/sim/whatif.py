@@ -72,7 +72,7 @@ class History:
         """Record the round that was just applied to `state`."""
         evaluator, round_times = self.state.evaluator, result.turns
         for name, parts in self._parts.items():
-            if (rows := result.outputs.relation(name).select(parts[0].columns)).is_empty:
+            if (rows := result.outputs[name].select(parts[0].columns)).is_empty:
                 continue
             # Merging parts of similar size keeps plans short, without rewriting the whole history in every round.
             while parts and parts[-1].estimated_rows <= 2 * rows.estimated_rows:

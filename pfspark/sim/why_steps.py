@@ -9,7 +9,6 @@ from datetime import datetime
 import pyarrow as pa
 from pyspark.sql import DataFrame
 
-from pfspark.aliases import WithAliases
 from pfspark.config.schedules import RoundGrid
 from pfspark.model.keys import STORE_KEY
 from pfspark.model.output_schemas import JsonRecord
@@ -20,7 +19,7 @@ from pfspark.sim import initial_state
 from pfspark.sim.scenario import Scenario
 from pfspark.sim.steps import Step
 from pfspark.spark.data.conversion import schema_of
-from pfspark.spark.data.relation import ArrowTables, Relation
+from pfspark.spark.data.relation import Relation
 from pfspark.spark.graph.dag import rule
 
 TABLES = ("state", "backfill", "receipts", "messages")
@@ -31,7 +30,7 @@ _STEPS = "org string, store string, folder string, item string, properties map<s
 Replica = tuple[str, str, str]
 
 
-class WhyHistory(WithAliases):
+class WhyHistory:
     """The history of the organizations whose scenario has a `why` step."""
 
     def __init__(self, world: ReplicationState, scenarios: Sequence[Scenario]) -> None:
@@ -47,7 +46,7 @@ class WhyHistory(WithAliases):
 
     def record_round(
         self,
-        outputs: ArrowTables,
+        outputs: Mapping[str, Relation],
         edits: Sequence[JsonRecord],
         round_times: Mapping[str, datetime],
         round_indexes: Mapping[str, int],
@@ -55,7 +54,7 @@ class WhyHistory(WithAliases):
         """Record a round's outputs and new edits. `round_indexes` counts the earlier rounds of each organization."""
         if self._scenarios:
             for name in TABLES:
-                self._append(name, self._evaluator.matching(outputs.relation(name), self._orgs))
+                self._append(name, self._evaluator.matching(outputs[name], self._orgs))
             self._append("edits", Relation.of((row for row in edits if row["org"] in self._scenarios), SCHEMAS["edits"]))
             self._rounds |= {(org, now): round_indexes[org] + 1 for org, now in round_times.items() if org in self._scenarios}
 

@@ -17,7 +17,6 @@ from pyspark.errors import PySparkException
 from pyspark.sql import DataFrame
 from pyspark.sql import functions as F
 
-from pfspark.aliases import WithAliases
 from pfspark.errors import LakeError
 from pfspark.model.schemas import OPTIONAL_TABLES, STORED_TABLES, TABLES
 from pfspark.spark import connect
@@ -51,7 +50,7 @@ INITIAL_VERSION = 0
 
 
 @dataclass(frozen=True)
-class Snapshot(WithAliases):
+class Snapshot:
     """A lake as of one round. Round tables are read at the versions that the round's ledger row pins.
 
     A reader therefore sees exactly one round, even while rounds or maintenance run concurrently.

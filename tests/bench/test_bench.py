@@ -20,12 +20,14 @@ import pytest
 from pfspark import cnset
 from pfspark.config.resources import conf_folder
 from pfspark.model.constants import HIERARCHY
+from pfspark.replication.advance import advance, output_key
 from pfspark.replication.state import ReplicationState
 from pfspark.sim import initial_state
 from pfspark.sim.scenario import Scenario, parse
 from pfspark.spark.data.arrow_keys import TablesByName
 from pfspark.spark.data.conversion import local_frame
 from pfspark.spark.scratch.spill import FILE_MATERIALIZER
+from tests.support.arrow_tables import arrow_outputs, arrow_state
 from tests.support.mutation import forget_plans
 from tests.support.processes import start_python
 
@@ -76,8 +78,8 @@ class RoundDriver:
         clocks = {each.name: initial_state.clock_row(each, self.now, suspended=False) for each in self.scenarios}
         self.now += QUARTER
         began = time.perf_counter()
-        outputs = self.state.play(clocks)
-        return time.perf_counter() - began, outputs
+        outputs = advance(self.state, clocks)
+        return time.perf_counter() - began, arrow_outputs(outputs, self.state)
 
     def warm(self) -> RoundDriver:
         self.round()
@@ -189,14 +191,14 @@ def compare_at_scale(
 def add_idle_folders(state: ReplicationState, copies: int) -> int:
     """Add idle copies of every folder, with its replicas, lists and CNSets. Return the total number of replicas."""
     for name in ("folder_properties", "hierarchy", "replica_lists", "replicas", "state"):
-        existing = state.tables[name]
+        existing = arrow_state(state)[name]
         one = existing.filter(pc.not_equal(existing["folder"], HIERARCHY))
         many = pa.concat_tables([one] * copies or [one.slice(0, 0)]).combine_chunks()
         index = pc.cumulative_sum(pa.repeat(pa.scalar(1, pa.int64()), many.num_rows), start=-1)
         copy = pc.cast(pc.divide(index, max(one.num_rows, 1)), pa.string())
         folder = pc.binary_join_element_wise(many["folder"], copy, "0000")
         state.replace(name, pa.concat_tables([existing, many.set_column(many.column_names.index("folder"), "folder", folder)]))
-    return int(state.tables["replicas"].num_rows)
+    return int(arrow_state(state)["replicas"].num_rows)
 
 
 def test_round_among_idle_folders(spark: SparkSession) -> None:
@@ -210,7 +212,7 @@ def test_hierarchy_change(spark: SparkSession) -> None:
     for copies in (0, 100, 1_000, 10_000):
         driver = RoundDriver(spark, scenario(10)).warm()
         size = add_idle_folders(driver.state, copies)
-        [folder, *_] = pc.unique(driver.state.tables["hierarchy"]["folder"]).to_pylist()
+        [folder, *_] = pc.unique(arrow_state(driver.state)["hierarchy"]["folder"]).to_pylist()
         durations = []
         for nth, properties in enumerate([{"description": "warm"}, {"description": "of old"}, {"name": "New"}]):
             edit = {
@@ -224,7 +226,7 @@ def test_hierarchy_change(spark: SparkSession) -> None:
             driver.state.append("edits", [{**edit, "action": "set_folder", "folder": folder, "properties": properties}])
             for _ in range(2):
                 seconds, outputs = driver.round()
-                assert outputs["tree"].num_rows
+                assert outputs[output_key("folder_properties")].num_rows
                 durations.append(seconds)
         alone = alone or durations
         times = ", ".join(f"{one / other:.2f}" for one, other in zip(durations[2:], alone[2:], strict=True))
@@ -238,7 +240,7 @@ def test_subtree_deletion(spark: SparkSession) -> None:
     """Send and receive the deletion of the root of a tree with ten subfolders per folder."""
     for count in (100, 1_000, 10_000):
         driver = RoundDriver(spark, scenario(count))
-        tables = driver.state.tables
+        tables = arrow_state(driver.state)
         ids = sorted(pc.unique(tables["hierarchy"]["folder"]).to_pylist(), key=lambda each: int(each.split(":")[1]))
         parents = {each: ids[(nth - 1) // 10] if nth else "" for nth, each in enumerate(ids)}
         for name, column in (("hierarchy", "parent"), ("folder_properties", "value")):
@@ -251,7 +253,7 @@ def test_subtree_deletion(spark: SparkSession) -> None:
         edit = {"org": "bench", "edit_id": "gone", "store": "PFS1", "at": driver.now, "written": driver.now, "place": 1}
         driver.state.append("edits", [{**edit, "action": "delete_folder", "folder": ids[0], "properties": {}}])
         (send_s, deletion), (receive_s, _) = driver.round(), driver.round()
-        assert deletion["folders"].num_rows == count
+        assert deletion[output_key("hierarchy")].num_rows == count
         print(f"\ndeleting a folder with {count - 1:,} descendants: sending {send_s:.1f} s, receiving {receive_s:.1f} s")
 
 
@@ -265,7 +267,7 @@ def add_items(state: ReplicationState, copies: int) -> int:
     def step(origins: pa.ChunkedArray) -> pa.ChunkedArray:
         return pc.take(pa.array(HOLDS.values()), pc.index_in(origins, value_set=pa.array(HOLDS)))
 
-    existing, ranges = state.tables["changes"], state.tables["state"]
+    existing, ranges = arrow_state(state)["changes"], arrow_state(state)["state"]
     one = existing.filter(pc.not_equal(existing["folder"], HIERARCHY))
     many = pa.concat_tables([one] * copies or [one.slice(0, 0)]).combine_chunks()
     index = pc.cumulative_sum(pa.repeat(pa.scalar(1, pa.int64()), many.num_rows), start=-1)
@@ -277,7 +279,7 @@ def add_items(state: ReplicationState, copies: int) -> int:
     last = pc.add(ranges["cn_max"], pc.multiply(step(ranges["origin"]), copies))
     cn_max = pc.if_else(pc.not_equal(ranges["folder"], HIERARCHY), last, ranges["cn_max"])
     state.replace("state", ranges.set_column(ranges.column_names.index("cn_max"), "cn_max", cn_max))
-    return int(state.tables["changes"].num_rows)
+    return int(arrow_state(state)["changes"].num_rows)
 
 
 def test_round_among_existing_items(spark: SparkSession) -> None:
@@ -314,7 +316,7 @@ def test_many_stores(spark: SparkSession) -> None:
             seconds, outputs = driver.round()
             total += seconds
             deliveries += sum(map(len, outputs["messages"]["recipients"].to_pylist()))
-        assert deliveries >= stores * (stores - 1) and not driver.state.tables["in_flight"].num_rows
+        assert deliveries >= stores * (stores - 1) and not arrow_state(driver.state)["in_flight"].num_rows
         baseline = baseline or total
         report(
             f"status exchange among {stores} stores, {deliveries:,} deliveries",
@@ -372,5 +374,7 @@ def test_hundred_thousand_items(spark: SparkSession, tmp_path: Path) -> None:
     report("100,000 items posted", sent, time_appends(spark, outputs, tmp_path))
     received, outputs = driver.round()
     report("100,000 items received at two stores", received, None, f", {row_count(outputs)} rows")
-    state = [row for row in driver.state.tables["state"].to_pylist() if row["entry"] == "applied" and row["cn_max"] > 100_000]
+    state = [
+        row for row in arrow_state(driver.state)["state"].to_pylist() if row["entry"] == "applied" and row["cn_max"] > 100_000
+    ]
     assert {row["store"] for row in state} == {"PFS1", "PFS2", "PFS3"}

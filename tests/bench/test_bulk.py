@@ -28,10 +28,12 @@ import pytest
 from pyspark.sql import SparkSession
 
 from pfspark.lake import Lake
+from pfspark.lake.configuration.organizations import folder_records
 from pfspark.model.constants import HIERARCHY
 from pfspark.spark.runtime import tuning
 from pfspark.spark.runtime.installation import delta_jars, find_java
 from tests.bench.test_sessions import run_with
+from tests.support.lakes import in_scope
 from tests.support.processes import DELTA, ROOT
 
 START = datetime(2026, 1, 5, tzinfo=UTC)
@@ -117,7 +119,7 @@ def empty_folder(lake: Lake) -> str:
     lake.folder_create(STORES[0], "/Sales", replicas=list(STORES), at=START)
     for minutes in range(0, 60, 15):
         lake.round(now=START + timedelta(minutes=minutes))
-    (folder_id,) = {str(record["id"]) for record in lake.folder_lines("/Sales")}
+    (folder_id,) = {str(record["id"]) for record in in_scope(lake, folder_records, "/Sales")}
     return folder_id
 
 

@@ -75,7 +75,7 @@ def test_sync_of_two_directories(spark, tmp_path, pytestconfig):
         "both",
         "--delete",
         "--lake",
-        lake.where,
+        lake._context.where,
     )
     by_command, _ = timed(lambda: pfspark(*command))
 

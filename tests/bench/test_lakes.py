@@ -29,6 +29,7 @@ from pfspark.storage.tables import Tables
 from tests.bench.test_bench import report, scenario
 from tests.bench.test_commands import MAIN, time_process
 from tests.bench.test_queries import QUARTER, START, create_lake, timed
+from tests.support.arrow_tables import new_rows
 
 if TYPE_CHECKING:
     from pyspark.sql import SparkSession
@@ -135,7 +136,7 @@ def test_small_busy_round_on_a_lake(spark: SparkSession, tmp_path: Path) -> None
             for direction, table in (("sending", "changes"), ("receiving", "receipts")):
                 spent, result = timed(lambda: lake.round(now))  # noqa: B023
                 assert result.counts[table] >= 20
-                appended, _ = timed(lambda: [baseline.append(name, result.made[name], nth) for name in result.counts])  # noqa: B023
+                appended, _ = timed(lambda: [baseline.writer.append(name, new_rows(result)[name], nth) for name in result.counts])  # noqa: B023
                 seconds[direction].append(spent)
                 bare[direction].append(appended)
                 now += QUARTER

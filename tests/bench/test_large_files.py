@@ -59,7 +59,7 @@ def replicate(root, megabytes, round_trip_s):
         lakes = [stack.enter_context(Lake.create(root / "lakes" / host, spark)) for host in TWO]
         for host, lake, share in zip(TWO, lakes, shares, strict=True):
             if round_trip_s:
-                stack.enter_context(link.mounted(lake.where, root / "mounts" / host))
+                stack.enter_context(link.mounted(lake._context.where, root / "mounts" / host))
             lake.apply(declared, host=host)
             lake.run(flush=True)
             share.mkdir()

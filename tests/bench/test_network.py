@@ -62,7 +62,7 @@ def sites(spark, tmp_path_factory):
     with ExitStack() as stack:
         for host, [store] in TWO.items():
             with Lake.create(root / host / "lake", spark) as lake:
-                stack.enter_context(link.mounted(lake.where, root / "mounts" / host))
+                stack.enter_context(link.mounted(lake._context.where, root / "mounts" / host))
                 lake.apply(declared, host=host)
                 lake.run(flush=True)
             (share := root / host / "share").mkdir()
@@ -76,7 +76,7 @@ def sites(spark, tmp_path_factory):
                 "--delete",
                 "--watch",
                 "--lake",
-                lake.where,
+                lake._context.where,
             )
             command, log = (
                 [sys.executable, "-c", PFSPARK, "sync", share, *options],

@@ -14,9 +14,12 @@ from typing import TYPE_CHECKING, TypeVar
 import pytest
 
 from pfspark.lake import Lake
+from pfspark.lake.diagnostics import why_records
+from pfspark.lake.whatif import whatif_records
 from pfspark.sim import initial_state
 from pfspark.sim.lake_writer import open_lake_writer
 from tests.bench.test_bench import HELD, scenario
+from tests.support.lakes import in_scope
 
 if TYPE_CHECKING:
     from pyspark.sql import SparkSession
@@ -47,7 +50,7 @@ def busy_round(lake: Lake, nth: int) -> float:
     now = START + nth * QUARTER
     for index in range(20):
         lake.post("PFS1", f"/F{index % 10}", b"new", name=f"item {nth}.{index}", at=now)
-    seconds, result = timed(lambda: lake.round(now, cut=["PFS3"]))
+    seconds, result = timed(lambda: lake.round(now, disconnected=["PFS3"]))
     assert result.counts["changes"] == 20
     return seconds
 
@@ -67,8 +70,8 @@ def test_why_and_report(large: Lake) -> None:
     """Compare `why` for one change, `why` for all replicas, and the HTML report with a busy round."""
     baseline = busy_round(large, 1)
     for label, query in {
-        "why for one replica": lambda: list(large.why_lines("PFS1:11", folder="/F0", store="PFS3")),
-        f"why for {3 * FOLDERS:,} replicas": lambda: list(large.why_lines()),
+        "why for one replica": lambda: list(in_scope(large, why_records, "PFS1:11", folder="/F0", store="PFS3")),
+        f"why for {3 * FOLDERS:,} replicas": lambda: list(in_scope(large, why_records)),
         f"report of {3 * FOLDERS:,} replicas": lambda: large.report().html,
     }.items():
         query()
@@ -82,7 +85,7 @@ def test_whatif_of_a_week(spark: SparkSession, tmp_path: Path) -> None:
     outage = {"steps": [{"at": "15m", "cut": ["PFS2"]}, {"at": "12h", "heal": ["PFS2"]}]}
     with create_lake(spark, tmp_path / "lake", 10) as lake:
         busy_round(lake, 0)
-        whatif_seconds, records = timed(lambda: list(lake.whatif_lines(outage, until=WEEK)))
+        whatif_seconds, records = timed(lambda: list(in_scope(lake, whatif_records, outage, until=WEEK)))
         assert [record["world"] for record in records] == ["as_is", "what_if"]
         week, rounds = timed(lambda: lake.run(WEEK))
         report("whatif of a week, two variants", whatif_seconds, week, f"running that week on the lake, {rounds} rounds")

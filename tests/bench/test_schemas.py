@@ -145,7 +145,9 @@ def maintained_megabytes(spark, eu, us):
 
 def live_megabytes(spark, lake):
     """Return the size of the files that the latest versions of a lake's batches and records have."""
-    details = (spark.sql(f"DESCRIBE DETAIL delta.`{lake.where}/{name}`").first() for name in ("content", "table_records"))
+    details = (
+        spark.sql(f"DESCRIBE DETAIL delta.`{lake._context.where}/{name}`").first() for name in ("content", "table_records")
+    )
     return sum(each["sizeInBytes"] for each in details) / 1e6
 
 

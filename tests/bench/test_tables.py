@@ -77,9 +77,12 @@ def replicate(sites, root, folder, rows):
     query = rows_query(f"range({rows})")
     bulk.sql(f"CREATE TABLE {source.name} USING delta TBLPROPERTIES (delta.enableChangeDataFeed = true) AS {query}")
     baseline, _ = timed(lambda: bulk.sql(f"CREATE TABLE delta.`{bare}` USING delta AS SELECT * FROM {source.name}"))
-    before = [size_of(each.lake.where) for each in (source, target)]
+    before = [size_of(each.lake._context.where) for each in (source, target)]
     times = {"first copy": (carry(source, target, rows), baseline)}
-    sizes = [(size_of(each.lake.where) - old) / size_of(source.path) for each, old in zip((source, target), before, strict=True)]
+    sizes = [
+        (size_of(each.lake._context.where) - old) / size_of(source.path)
+        for each, old in zip((source, target), before, strict=True)
+    ]
     for workload, condition, count in ("1% updated", "id % 100 = 0", rows // 100), ("one row updated", f"id = {rows // 2}", 1):
         bulk.sql(f"UPDATE {source.name} SET quantity = quantity + 1 WHERE {condition}")
         feed = bulk.read.format("delta").option("readChangeFeed", True).option("startingVersion", source.version)
@@ -133,11 +136,11 @@ def test_overwrites_leave_no_history_after_the_retention(spark, tmp_path, pytest
         assert fingerprint(spark, source.name) == fingerprint(spark, target.name)
         source.lake.run(flush=True)  # it learns that the peer has pulled everything
         for lake in source.lake, target.lake:
-            tables, before = lake._context.tables, size_of(lake.where)
+            tables, before = lake._context.tables, size_of(lake._context.where)
             for name in "content", "table_records":
                 tables.settings.update(name, {"delta.deletedFileRetentionDuration": "interval 0 hours"})
             lake._context.allow_ahead = True
             lake.maintain(datetime.now(UTC) + timedelta(days=31))
-            ratio = size_of(lake.where) / table_size
+            ratio = size_of(lake._context.where) / table_size
             print(f"\nThe lake has {before / table_size:.1f} times the table's size, and {ratio:.2f} times after maintenance.")
             assert ratio <= 5

@@ -18,6 +18,7 @@ from pfspark import cli
 from pfspark.cli import exit_codes
 from pfspark.cli.output import progress
 from pfspark.lake import Lake
+from pfspark.lake.reading.snapshots import open_reader
 
 pytestmark = pytest.mark.integration
 
@@ -104,7 +105,7 @@ def test_follow_prints_new_events(
         if len(polls) == 2:
             with Lake.open(copy, spark) as other:
                 events.extend(other.lines("events"))
-                at = other.answers().at[events[0]["org"]]
+                at = open_reader(other._context).at[events[0]["org"]]
                 other.folder_create("PFS2", "/New", ["PFS1", "PFS2"], at=at)
                 other.run(until=at + timedelta(minutes=30))
                 events[:] = [*events[-1:], *list(other.lines("events"))[len(events) :]]

@@ -22,6 +22,7 @@ from pfspark.cli import exit_codes
 from pfspark.cli.commands import inspection, logs, play
 from pfspark.cli.output import file_formats, progress, screen
 from pfspark.lake import Lake
+from pfspark.lake.reading.snapshots import open_reader
 from pfspark.model.output_schemas import RECORD_SCHEMAS
 from pfspark.model.units import TICK
 from pfspark.query import edits
@@ -302,7 +303,7 @@ def test_status_check_reports_overdue_work(lake: str, capsys: pytest.CaptureFixt
         "pfspark: 3 checks overdue by more than 6h. Run `pfspark why --all`.",
     ])  # fmt: skip
     with Lake.open(lake, spark) as opened:
-        last = opened.answers().snapshot.row.round
+        last = open_reader(opened._context).snapshot.row.round
         assert opened.overdue(timedelta(hours=6), as_of=last) == []
         assert opened.overdue(timedelta(0), as_of=last) == []
         opened.store("PFS3", "Redmond", interval=timedelta(seconds=1))

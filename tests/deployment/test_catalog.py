@@ -31,6 +31,7 @@ from pfspark.storage.rounds.ledger_summary import LedgerSummary
 from pfspark.storage.snapshot import Snapshot
 from pfspark.storage.tables import Tables
 from tests.support import mail_generator
+from tests.support.arrow_tables import arrow_state
 from tests.support.lakes import LakeCopier, assert_same_state, registered, vacuum_history, vacuum_local_history
 
 if TYPE_CHECKING:
@@ -163,9 +164,9 @@ def test_reopened_lake_continues_from_the_state_tables(
         refreshed = lake._context.tables.snapshot().row.cursors[runner.VERSIONS_REFRESHED]
         post_and_run_round(lake)
         assert lake._context.tables.snapshot().row.cursors[runner.VERSIONS_REFRESHED] == refreshed
-        cached = dict(lake._context.state().tables)
-    assert cached["changes"].num_rows and cached["tree"].num_rows
-    assert_same_state(cached, loading.load_state(lake._context.tables.snapshot(), CHECKPOINTS, from_history=True).tables)
+        cached = dict(arrow_state(lake._context.state()))
+    assert cached["changes"].num_rows and cached["folder_properties"].num_rows
+    assert_same_state(cached, arrow_state(loading.load_state(lake._context.tables.snapshot(), CHECKPOINTS, from_history=True)))
 
 
 @pytest.mark.integration

@@ -15,13 +15,14 @@ import pytest
 
 from pfspark.config.resources import conf_folder
 from pfspark.lake import Lake
+from pfspark.lake.diagnostics import why_records
 from pfspark.sim.player import play
 from pfspark.sim.scenario import read
 from pfspark.spark.session import open_session
 from tests.support import cluster
 from tests.support.connect import FOR_SMALL_LAKES
 from tests.support.golden_lakes import golden_lake
-from tests.support.lakes import failed_checks
+from tests.support.lakes import failed_checks, in_scope
 from tests.support.processes import ROOT, environment, python, run_batch
 
 if TYPE_CHECKING:
@@ -186,7 +187,7 @@ def use_directory_lake(directory: Path) -> dict[str, Any]:
         stores = lake._context.tables.reader.read_raw("stores")  # `Lake.table` would read such a small local table with delta-rs
         seen["module"], seen["stores"] = type(stores).__module__, sorted(row["store"] for row in stores.collect())
         seen["gaps"] = [(line["store"], line["cn_min"], line["cn_max"], line["heard"]) for line in lake.lines("gaps")]
-        seen["why"] = [(line["store"], line["item"], line["cause"]) for line in lake.why_lines()]
+        seen["why"] = [(line["store"], line["item"], line["cause"]) for line in in_scope(lake, why_records)]
     with mock.patch.dict(os.environ, cluster.SMALL_CACHE):
         cluster.run_backfill(directory / "lake", spark, rounds=1)
     shutil.copytree(directory / "lake", directory / "backfilling")
@@ -196,7 +197,7 @@ def use_directory_lake(directory: Path) -> dict[str, Any]:
         lake.round(second)
         seen["imports"].append(lake.import_mail(directory / "in.mbox", "PFS1", "/Mail", at=third))
         lake.modify("PFS1", "/Mail", "after", b"later", at=third)
-        lake.round(third, cut=["PFS1"])
+        lake.round(third, disconnected=["PFS1"])
         seen["items"] = sorted((row["name"], row["deleted"]) for row in lake.items("PFS2", "/Mail").collect())
         seen["state"] = sorted((row["store"], row["folder"], row["applied"]) for row in lake.state().collect())
         seen["export"], seen["remaining gaps"] = lake.export_mail("PFS2", "/Mail", directory / "out", "eml"), lake.gaps().count()

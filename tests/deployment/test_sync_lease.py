@@ -129,7 +129,7 @@ def test_other_holder_found_by_a_renewal_is_raised_by_the_next_call(spark, schem
 
     def write_other_lease(*, deleted):
         row = SCOPE | LeaseRecord(id="other", holder="elsewhere:1", silent_s=0).row() | {"at": clock.time, "deleted": deleted}
-        other.append(IMAP_MAPPING, rows_of(IMAP_MAPPING, [row]))
+        other.writer.append(IMAP_MAPPING, rows_of(IMAP_MAPPING, [row]))
 
     with exclusive(Tables(spark, schema, recording(commits)), SCOPE) as renew:
         write_other_lease(deleted=False)

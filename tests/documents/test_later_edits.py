@@ -64,8 +64,8 @@ def test_old_copy_and_outdated_export_replace_nothing_unless_told_to(sales, tmp_
     assert bodies(sales, f"{DAY}00:02:00Z") == {"a": b"two", "b": b"two", "c": b"exported"}
 
     command = ("import", str(old), "--as", "files", "--store", "PFS1", "--folder", "/Sales", "--now", f"{DAY}00:03:00Z")
-    run(*command, "--lake", sales.where, code=1, stderr="To keep both, rename the file")
-    run(*command, "--lake", sales.where, "--overwrite", stderr="Reverted")
+    run(*command, "--lake", sales._context.where, code=1, stderr="To keep both, rename the file")
+    run(*command, "--lake", sales._context.where, "--overwrite", stderr="Reverted")
     assert bodies(sales, f"{DAY}00:04:00Z") == {"a": b"one", "b": b"draft", "c": b"one", "deleted": b"one"}
 
 

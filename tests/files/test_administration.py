@@ -45,7 +45,7 @@ def tree(tmp_path):
 def test_service_is_monitored_and_administered_while_it_runs(lake, tree, capsys, caplog, monkeypatch):
     def run(*words, code=0):
         capsys.readouterr()
-        assert cli.run([*words, "--lake", lake.where]) == code
+        assert cli.run([*words, "--lake", lake._context.where]) == code
         return " ".join(" ".join(capsys.readouterr()).split())
 
     monkeypatch.setattr(locks, "LONG_WAIT_S", 1)
@@ -58,7 +58,7 @@ def test_service_is_monitored_and_administered_while_it_runs(lake, tree, capsys,
         assert lake.overdue(timedelta(hours=6)) == []
         assert re.search(r'pfspark_sync_problems{[^}]*problem="held"[^}]*} 4.0', run("metrics"))
         for command in ("status", "metrics"):
-            assert cli.run([command, "--json", "--lake", lake.where]) == 0
+            assert cli.run([command, "--json", "--lake", lake._context.where]) == 0
             for line in capsys.readouterr().out.splitlines():
                 assert_declared(json.loads(line))
         approve = re.search(r"pfspark (syncs approve \S+)", run("syncs", "held"))[1].split()

@@ -156,7 +156,7 @@ def test_many_bodies_are_written_without_a_shuffle_and_a_damaged_one_is_reported
     put(tree, intact | {"damaged": "damaged"})
     sync(lake, tree)
     lake.round()
-    DeltaTable(f"{lake.where}/content").update({"body": "X'00'"}, predicate=f"hash = '{sha256(b'damaged').hexdigest()}'")
+    DeltaTable(f"{lake._context.where}/content").update({"body": "X'00'"}, predicate=f"hash = '{sha256(b'damaged').hexdigest()}'")
     monkeypatch.setattr(bodies, "PAGE_ROWS", 1)
     monkeypatch.setattr(bodies, "stream_bodies", lambda *_: pytest.fail("The bodies were shuffled."))
     (copy := tmp_path / "copy").mkdir()
@@ -246,13 +246,13 @@ def test_idle_pass_needs_no_spark_and_reads_no_file(lake, tree, monkeypatch, cap
     lake.post("A", "/Shared", b"from the lake", name="written")
     lake.round()
     command = ["sync", str(tree), "--store", "A", "--folder", "/Shared", "--direction", "both", "--exclude", "*.tmp"]
-    assert cli.run([*command, "--lake", lake.where, "--json"]) == 1
+    assert cli.run([*command, "--lake", lake._context.where, "--json"]) == 1
     assert [json.loads(line)["pulled"] for line in capsys.readouterr().out.splitlines()] == [0, 1, 1]
     read, read_file, tables = [], disk.read_file, lake._context.tables
     monkeypatch.setattr(disk, "read_file", lambda *args: read.append(args) or read_file(*args))
     for step in (lake.round, lambda: None):
         version, reported = tables.log.version("imap_mapping"), []
-        with Lake.open(f"file:{lake.where}", no_spark) as cold:
+        with Lake.open(f"file:{lake._context.where}", no_spark) as cold:
             assert sync(cold, tree, exclude="*.tmp", left_out=lambda *each, to=reported: to.append(each)) == {
                 "known": 3,
                 "unkept": 1,
@@ -273,7 +273,7 @@ def test_watch_follows_both_sides_and_releases_the_writer_lock(lake, tree, spark
         elif (tree / "back").exists():
             raise Killed
         elif counts.get("/Shared/new", {}).get("known") and not lake.status()["edits"]:
-            with Lake.open(lake.where, spark) as other:
+            with Lake.open(lake._context.where, spark) as other:
                 other.post("A", "/Shared", b"from the lake", name="back")
                 other.round()
 

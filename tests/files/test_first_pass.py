@@ -6,6 +6,8 @@ from functools import partial
 import pytest
 
 from pfspark.errors import RefusedError, UsageError
+from pfspark.lake.configuration.organizations import update_options
+from pfspark.lake.record_queries import status_records
 from pfspark.replication.runner import Runner
 from tests.support.clocks import clock_ahead
 from tests.support.connect_story import play
@@ -52,7 +54,7 @@ def test_old_copy_waits_for_the_backfill_and_brings_nothing_back(spark, tmp_path
         (a / "deleted").unlink()
         (a / "old").rename(a / "new")
         put(a, {"edited": "later"})
-        lake.set_options({"catch_up": "after_timeout"})  # or the flush would complete the backfill
+        update_options(lake._context, {"catch_up": "after_timeout"})  # or the flush would complete the backfill
         lake.store("B", "S")
         lake.folder_rename("A", "/Shared/before", "after")
         sync(lake, a, delete=True)
@@ -96,7 +98,18 @@ def test_new_hosts_wait_for_an_established_replica_and_for_each_subfolder(spark,
             with pytest.raises(RefusedError, match="this import could bring back what other sites have deleted"):
                 refused("PFS2", "/Shared/d")
         assert paris.import_mail(tmp_path / "mail.eml", "PFS2", "/Shared/d", dry_run=True, wait=False)["posted"] == 1
-        command = ("sync", str(b), "--store", "PFS2", "--folder", "/Shared", "--lake", paris.where, "--dry-run", "--json")
+        command = (
+            "sync",
+            str(b),
+            "--store",
+            "PFS2",
+            "--folder",
+            "/Shared",
+            "--lake",
+            paris._context.where,
+            "--dry-run",
+            "--json",
+        )
         run(*command, code=1, stderr="--no-wait starts at once")
         assert '"pulled":2' in run(*command, "--no-wait").replace(" ", "")
         sites.now = datetime.now(UTC)
@@ -122,7 +135,7 @@ def test_saves_replicate_after_a_pass_under_a_clock_that_was_ahead(spark, tmp_pa
             lake.round()
         lake.round()
         assert items(lake) == {"d": ["new", "plan"]} and lake.read("A", "/Shared/d", "plan") == b"second"
-        assert [each["waiting"] for each in lake.status_lines()] == [1]
+        assert [each["waiting"] for each in status_records(lake._context)] == [1]
 
 
 @pytest.mark.exhaustive
@@ -185,7 +198,7 @@ def test_host_whose_clock_has_moved_is_rebuilt_under_a_watching_sync(spark, tmp_
         flush(sites, "redmond", "paris")
         sync(sites["paris"], b, "PFS2", delete=True)
         assert contents(b) == {"plan": "fourth"}
-        assert [each["ahead"] for host in TWO for each in sites[host].status_lines()] == [None, None]
+        assert [each["ahead"] for host in TWO for each in status_records(sites[host]._context)] == [None, None]
 
 
 @pytest.mark.exhaustive

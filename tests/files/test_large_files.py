@@ -13,6 +13,7 @@ from pfspark.content import body_transfer
 from pfspark.errors import LakeError
 from pfspark.lake import Lake
 from pfspark.lake.editing import sync_store
+from pfspark.lake.maintenance import apply_repairs, plan_repairs
 from pfspark.maintenance import compaction, purging
 from pfspark.model import blocks
 from pfspark.storage import disk_space
@@ -22,7 +23,7 @@ from pfspark.storage.tables import Tables
 from tests.support.blocks import BLOCK_BYTES, digest, noise, small_blocks, stored_blocks
 from tests.support.golden_lakes import golden_lake
 from tests.support.hosts import THREE, Sites, declaration
-from tests.support.lakes import DAY, SimulatedCrash, crash_at, failed_checks, run_at, small_disk
+from tests.support.lakes import DAY, SimulatedCrash, crash_at, failed_checks, in_scope, run_at, small_disk
 from tests.support.shortcuts import without_shortcuts
 from tests.support.syncs import sync
 
@@ -184,7 +185,7 @@ def test_damaged_block_is_never_written_and_comes_from_another_peer(sites, tmp_p
     sites.now = datetime.now(UTC)
     sites.settle(until=lambda: "c" in letters(tokyo))
     assert tokyo.read("PFS3", "/Shared", "film") == FILES["film"] and letters(tokyo) == "abcde"
-    redmond.mend(redmond.remedies())
+    in_scope(redmond, apply_repairs, in_scope(redmond, plan_repairs))
     assert redmond.read("PFS1", "/Shared", "film") == FILES["film"]
 
 
@@ -213,7 +214,7 @@ def test_damaged_list_stops_the_deletion_and_missing_blocks_are_repaired(sites):
     assert letters(paris) == "abce"
     with pytest.raises(LakeError, match="is missing"):
         paris.read("PFS2", "/Shared", "film")
-    paris.mend(paris.remedies())
+    in_scope(paris, apply_repairs, in_scope(paris, plan_repairs))
     assert [paris.read("PFS2", "/Shared", name) for name in FILES] == [*FILES.values()]
     assert failed_checks(paris) == set()
 

@@ -154,7 +154,7 @@ def run_pass(lake, root, store, rng, patterns):
     with ExitStack() as stack, suppress(Killed):
         if point:
             stack.enter_context(without_shortcuts())
-            lake = stack.enter_context(Lake.open(lake.where, lake._context.tables.spark))
+            lake = stack.enter_context(Lake.open(lake._context.where, lake._context.tables.spark))
         if point == "commit":
             lake._context.tables.hook = killing(rng.randrange(4, 22))
         elif point == "file":

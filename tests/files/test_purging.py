@@ -77,7 +77,7 @@ def purge(lake, before=None):
 
         setattr(writer, method, call)
 
-    with Lake.open(lake.where, lake._context.tables.spark) as other:
+    with Lake.open(lake._context.where, lake._context.tables.spark) as other:
         for method in ("append", "delete_matching"):
             intercept(other._context.tables.writer, method)
         now = datetime.now(UTC)

@@ -26,7 +26,7 @@ def test_file_and_share_return_to_an_earlier_time(spark, tmp_path, run, monkeypa
         for line in procedure.replace("$WHEN", str(when)).replace("/srv/share", str(share)).splitlines():
             command, _, file = line.partition(" > ")
             if command.startswith("pfspark"):
-                output = run(*shlex.split(command)[1:], "--lake", lake.where)
+                output = run(*shlex.split(command)[1:], "--lake", lake._context.where)
             else:
                 output = subprocess.check_output(command, shell=True, text=True)
             if file:

@@ -11,6 +11,8 @@ import tomlkit
 from pfspark import cli
 from pfspark.errors import RefusedError, ScenarioError, UsageError
 from pfspark.lake import Lake
+from pfspark.lake.configuration.directory import set_suspended
+from pfspark.lake.configuration.organizations import plan_declaration, update_options
 from pfspark.replication.directory import directory, policies_of
 from pfspark.storage.rounds import cursors
 from tests.support.hosts import THREE, TWO, declaration
@@ -35,7 +37,7 @@ def test_only_the_host_of_the_first_store_creates_folders(tmp_path):
     assert edits_of(paris) == []
     [skipped] = [change for change in plan.changes if change.of == "folder"]
     assert skipped.says == "folders are edited at host redmond and arrive by replication"
-    assert all(lake.plan(declared).is_empty for lake in (paris, redmond))
+    assert all(plan_declaration(lake._context, declared).is_empty for lake in (paris, redmond))
 
 
 def test_init_prints_only_what_the_file_declares(tmp_path, capsys):
@@ -124,7 +126,7 @@ def test_invalid_hosts_are_rejected(tmp_path, change, arguments, error, message)
     lake = Lake.create(f"file:{tmp_path / 'redmond'}")
     with pytest.raises(error, match=message):
         lake.apply(declaration(tmp_path, TWO, SALES) | change, **arguments)
-    assert lake.organizations == []
+    assert lake._context.organizations == []
 
 
 def test_lake_and_stores_keep_their_hosts(tmp_path):
@@ -139,8 +141,8 @@ def test_lake_and_stores_keep_their_hosts(tmp_path):
     with pytest.raises(UsageError, match=r"Store PFS9 has no host\. Specify one of: paris, redmond"):
         lake.store("PFS9", "paris")
     lake.organization(profile="exchange_2003")
-    lake.suspend()
-    lake.set_options({"interval": "1h"})
+    set_suspended(lake._context)
+    update_options(lake._context, {"interval": "1h"})
     lake.store("PFS9", "paris", host="paris")
     assert [(each["host"], each["local"], each["stores"]) for each in lake.hosts()] == [
         ("paris", False, ["PFS2", "PFS9"]),
@@ -160,7 +162,7 @@ def test_invalid_hosts_in_the_table_stop_only_that_organization(tmp_path):
 def test_peers_report_other_settings_and_other_identities(tmp_path):
     declared = declaration(tmp_path, THREE, SALES)
     redmond, paris = (create(tmp_path, host, declared)[0] for host in ("redmond", "paris"))
-    paris.set_options({"hierarchy_merge": "object"})
+    update_options(paris._context, {"hierarchy_merge": "object"})
     paris.store("PFS4", "paris", host="paris")
     Lake.create(f"file:{tmp_path / 'tokyo'}").organization()
     records = {each["host"]: each for each in redmond.hosts()}

@@ -3,15 +3,21 @@
 from __future__ import annotations
 
 from datetime import timedelta
+from functools import partial
 
 import pytest
 
 from pfspark.errors import RefusedError, UsageError
+from pfspark.lake.diagnostics import diff_records, trace_records, why_records
+from pfspark.lake.reading.snapshots import check_exists
+from pfspark.lake.record_queries import referral_records, status_records
+from pfspark.lake.rounds import round_records
 from pfspark.query import json_records
 from pfspark.query.explain.reasons import counted
 from pfspark.query.json_records import format_time
 from pfspark.replication.hosts.polling import TIMEOUT_VARIABLE
 from pfspark.spark.data.relation import Relation
+from tests.support.lakes import in_scope
 from tests.support.output_validation import assert_declared
 from tests.support.peers import replace_body
 
@@ -43,7 +49,7 @@ def pulled(sent, tmp_path_factory):
     with sent.copy(tmp_path_factory.mktemp("pulled")) as sites:
         sites.post("PFS2", "/Sales", "reply")
         sites.now += ROUND
-        sites.said = list(sites["paris"].said(sites["paris"].round(sites.now)))
+        sites.said = list(in_scope(sites["paris"], round_records, sites["paris"].round(sites.now)))
         yield sites
 
 
@@ -75,10 +81,10 @@ REMOTE_QUERIES = {
     "export": lambda lake: lake.export_mail("PFS2", "/Sales", "unused.mbox"),
     "state": lambda lake: lake.state(store="PFS2"),
     "gaps": lambda lake: lake.gaps(store="PFS2"),
-    "refer": lambda lake: list(lake.refer("PFS2")),
-    "site": lambda lake: list(lake.refer(site="paris")),
-    "diff": lambda lake: lake.diff_lines(1, store="PFS2"),
-    "expect": lambda lake: lake.expect("PFS2", None, local=True),
+    "refer": lambda lake: list(in_scope(lake, referral_records, "PFS2")),
+    "site": lambda lake: list(in_scope(lake, referral_records, site="paris")),
+    "diff": lambda lake: in_scope(lake, diff_records, 1, store="PFS2"),
+    "expect": lambda lake: check_exists(lake._context, "PFS2", None, local=True),
     **{
         f"{kind} records": lambda lake, kind=kind: lake.lines(kind, store="PFS2")
         for kind in ("state", "items", "folders", "gaps", "replicas", "referrals", "events", "edits")
@@ -99,7 +105,7 @@ def test_remote_store_is_listed(sent):
 
 def test_why_says_that_the_other_host_has_not_pulled(sent):
     lake = sent["redmond"]
-    local, remote = found = declared(lake.why_lines("offer", folder="/Sales"))
+    local, remote = found = declared(in_scope(lake, why_records, "offer", folder="/Sales"))
     assert causes(found) == [("PFS1", "/Sales", "PFS1:2", "here", True), ("PFS2", "/Sales", "PFS1:2", "not_pulled", False)]
     assert local["says"] == "PFS1 has PFS1:2."
     assert remote["says"].startswith(
@@ -113,7 +119,7 @@ def test_why_says_that_the_other_host_has_not_pulled(sent):
 
 @pytest.mark.exhaustive
 def test_unknown_item_mentions_unread_rounds(sent):
-    for query in (sent["paris"].why_lines, sent["paris"].trace_lines):
+    for query in (partial(in_scope, sent["paris"], records) for records in (why_records, trace_records)):
         with pytest.raises(UsageError, match=r"Unknown item.* at another host \(redmond\).*Host redmond has 1 unread round"):
             query("offer", folder="/Sales")
 
@@ -121,13 +127,13 @@ def test_unknown_item_mentions_unread_rounds(sent):
 @pytest.mark.exhaustive
 def test_nothing_missing_comes_with_a_warning_about_an_unreachable_host(sent, caplog):
     with sent.unreachable("redmond"):
-        assert list(sent["paris"].why_lines(folder="/Sales", store="PFS2")) == []
+        assert list(in_scope(sent["paris"], why_records, folder="/Sales", store="PFS2")) == []
     assert "Host redmond is unreachable" in caplog.text
 
 
 @pytest.mark.exhaustive
 def test_pulled_change_is_not_taken_for_a_report(pulled):
-    [record] = declared(pulled["redmond"].why_lines(folder="/Sales", store="PFS2"))
+    [record] = declared(in_scope(pulled["redmond"], why_records, folder="/Sales", store="PFS2"))
     assert causes([record]) == [("PFS2", "/Sales", "PFS1:2-6", "pulled", False)]
     assert "which paris has pulled." in record["says"] and "Host paris has 1 unread round" in record["says"]
     assert [(each["cause"], each["numbers"]) for each in counted([record])] == [("pulled", 5)]
@@ -136,7 +142,7 @@ def test_pulled_change_is_not_taken_for_a_report(pulled):
 @pytest.mark.exhaustive
 def test_why_explains_a_refused_body_and_an_unreachable_source(pulled):
     with pulled.unreachable("redmond"):
-        origin, local = found = declared(pulled["paris"].why_lines("broken", folder="/Sales"))
+        origin, local = found = declared(in_scope(pulled["paris"], why_records, "broken", folder="/Sales"))
     assert causes(found) == [
         ("PFS1", "/Sales", "PFS1:3", "reported", True),
         ("PFS2", "/Sales", "PFS1:3", "waiting_to_ask", False),
@@ -149,7 +155,7 @@ def test_why_explains_a_refused_body_and_an_unreachable_source(pulled):
 
 @pytest.mark.exhaustive
 def test_report_separates_applied_from_refused_changes(reported):
-    found = declared(reported["redmond"].why_lines("PFS1:2-9", folder="/Sales", store="PFS2"))
+    found = declared(in_scope(reported["redmond"], why_records, "PFS1:2-9", folder="/Sales", store="PFS2"))
     assert [(each["item"], each["cause"]) for each in found] == [
         ("PFS1:2", "reported"), ("PFS1:4-6", "reported"), ("PFS1:3", "pulled")
     ]  # fmt: skip
@@ -158,7 +164,7 @@ def test_report_separates_applied_from_refused_changes(reported):
 
 @pytest.mark.exhaustive
 def test_trace_of_a_pulled_change_has_only_local_hops(pulled):
-    found = declared(pulled["paris"].trace_lines("offer", folder="/Sales"))
+    found = declared(in_scope(pulled["paris"], trace_records, "offer", folder="/Sales"))
     assert [(each["store"], each["what"], each["peer"]) for each in found] == [
         ("PFS2", "arrived", "PFS1"), ("PFS2", "applied", None), ("PFS2", "reported", "PFS1")
     ]  # fmt: skip
@@ -167,7 +173,7 @@ def test_trace_of_a_pulled_change_has_only_local_hops(pulled):
 
 @pytest.mark.exhaustive
 def test_trace_of_a_sent_change_ends_with_the_report(reported):
-    _, sending, _ = found = declared(reported["redmond"].trace_lines("offer", folder="/Sales"))
+    _, sending, _ = found = declared(in_scope(reported["redmond"], trace_records, "offer", folder="/Sales"))
     assert [(each["store"], each["what"], each["peer"]) for each in found] == [
         ("PFS1", "numbered", None), ("PFS1", "sent", "PFS2"), ("PFS1", "reported", "PFS2")
     ]  # fmt: skip
@@ -190,7 +196,7 @@ def test_logs_show_pulled_messages_as_incoming(pulled):
         ("PFS1", "/Sales", "PFS1:1"), ("PFS1", "/Sales", "PFS1:2:4-6"), ("PFS1", "/Sales", "PFS1:3"),
         ("PFS2", "/Sales", "PFS2:1"),
     ]  # fmt: skip
-    assert {each["store"] for each in lake.diff_lines(1)} == {"PFS2"}
+    assert {each["store"] for each in in_scope(lake, diff_records, 1)} == {"PFS2"}
     streamed = json_records.messages(lake._context.state(), Relation.lazy(lake.table("messages")))
     assert list(streamed) == list(lake.lines("messages"))
 
@@ -205,4 +211,4 @@ def test_local_items_are_read_without_any_peer(pulled, monkeypatch, tmp_path):
     with pytest.raises(RefusedError, match=r"no body for version PFS1:5 of item PFS1:4\. .* lake of host redmond"):
         lake.read("PFS2", "/Sales", "PFS1:5")
     with pytest.raises(UsageError, match="invalid"):
-        list(lake.status_lines())
+        list(status_records(lake._context))

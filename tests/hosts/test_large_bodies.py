@@ -59,13 +59,13 @@ def test_large_bodies_never_share_a_row_group(spark, tmp_path, monkeypatch):
     *intact, damaged = random_bodies(5, 5 * MB)
     monkeypatch.setattr(limits, "MAX_BYTES", 8 * MB)
     source, target = Tables.create(spark, tmp_path / "source"), Tables.create(spark, tmp_path / "target")
-    source.append("content", rows_of("content", [*intact, damaged | {"body": damaged["body"][::-1]}]))
+    source.writer.append("content", rows_of("content", [*intact, damaged | {"body": damaged["body"][::-1]}]))
     assert row_group_sizes(source) == [1] * 5
 
-    evaluator, version = Evaluator(spark), target.version("content")
+    evaluator, version = Evaluator(spark), target.log.version("content")
     failed = copy_bodies(evaluator, source.snapshot(), target.snapshot(), Relation.of([*intact, damaged], HASHES))
     assert evaluator.collect(failed)["hash"].to_pylist() == [damaged["hash"]]
-    assert (row_group_sizes(target), target.version("content")) == ([1] * 4, version + 1)
+    assert (row_group_sizes(target), target.log.version("content")) == ([1] * 4, version + 1)
 
     older = content_table(spark, tmp_path / "older")
     for row in intact:

@@ -19,7 +19,9 @@ import pytest
 from pfspark import cntext
 from pfspark.errors import RefusedError
 from pfspark.lake import Lake
+from pfspark.lake.record_queries import status_records
 from pfspark.model.constants import HIERARCHY, MessageType, RoundKind
+from tests.support.arrow_tables import arrow_state
 from tests.support.host_mail import import_mail, write_mailbox
 from tests.support.hosts import FEW_ROUNDS, THREE, TWO, ambiguous_numbers, named
 from tests.support.lakes import SimulatedCrash, assert_same_state, crash_at, failed_checks, stored_state
@@ -82,7 +84,7 @@ def assert_all_hold(observed, items):
 
 def states(lake):
     """Observe the cached state, the state tables, and the state that is rebuilt from the history."""
-    return dict(lake._context.state().tables), dict(stored_state(lake)), dict(stored_state(lake, from_history=True))
+    return dict(arrow_state(lake._context.state())), dict(stored_state(lake)), dict(stored_state(lake, from_history=True))
 
 
 def assert_consistent(cached, stored, rebuilt):
@@ -403,7 +405,7 @@ def test_retired_host_is_drained_and_then_ignored(two_hosts, retiring, caplog):
     sites = two_hosts
 
     def status():
-        [record] = sites["paris"].status_lines()
+        [record] = status_records(sites["paris"]._context)
         return record["equal"], [peer["error"].split(",")[0] for peer in record["peers"]]
 
     sites.post("PFS1", "/Sales", "waiting")

@@ -10,12 +10,13 @@ import pytest
 
 from pfspark.cli import run
 from pfspark.errors import RefusedError
+from pfspark.lake.maintenance import apply_repairs, plan_repairs
 from pfspark.maintenance import compaction
 from pfspark.maintenance.audit import LOCAL_SCOPE
 from pfspark.storage.delta import delta_rs
 from tests.support.host_mail import import_mail, write_mailbox
 from tests.support.hosts import TWO, Sites, declaration, named
-from tests.support.lakes import failed_checks
+from tests.support.lakes import failed_checks, in_scope
 
 pytestmark = [pytest.mark.integration, pytest.mark.data_loss]
 
@@ -84,14 +85,14 @@ def test_audit_needs_no_peer_and_states_its_scope(sites):
 def test_repair_fetches_a_damaged_body_once_a_peer_is_reachable(sites, caplog):
     path, paris = file_with_noise(sites, "paris"), sites["paris"]
     path.write_bytes(path.read_bytes().replace(NOISE[1_000:1_100], bytes(100)))
-    [damaged] = paris.remedies()
+    [damaged] = in_scope(paris, plan_repairs)
     assert (damaged.what, damaged.target) == ("set aside", hashlib.sha256(NOISE).hexdigest())
     with sites.unreachable("redmond"):
-        paris.mend([damaged])
+        in_scope(paris, apply_repairs, [damaged])
     assert "Host redmond is unreachable" in caplog.text
-    [missing] = paris.remedies()
+    [missing] = in_scope(paris, plan_repairs)
     assert (missing.what, missing.target) == ("fetch body", damaged.target)
-    paris.mend([missing])
+    in_scope(paris, apply_repairs, [missing])
     assert sites.bodies("PFS2", "/Sales") == ITEMS
 
 
@@ -102,7 +103,7 @@ def test_repair_command_recovers_from_a_disk_error(sites, capsys, damage):
     if damage == "deleted":
         path.unlink()
         with sites.unreachable("redmond"):
-            sites["paris"].mend(sites["paris"].remedies())
+            in_scope(sites["paris"], apply_repairs, in_scope(sites["paris"], plan_repairs))
         assert path in delta_rs.paths(path.parent)
     else:
         stored = path.read_bytes()
@@ -146,7 +147,7 @@ def test_losses_count_the_copies_at_peers_and_in_the_outbox(sites, capsys):
         assert code and "Restore canceled: host paris cannot be read, so the loss is unknown" in output
         assert last_round(redmond) == before
         with pytest.raises(RefusedError, match="Cannot resubmit lost changes while host paris cannot be read"):
-            redmond.restore("PFS1", point, again=True, now=sites.now)
+            redmond.restore("PFS1", point, resubmit_lost=True, now=sites.now)
 
 
 def test_restore_and_import_resubmit_only_what_no_peer_has(sites, tmp_path, caplog):
@@ -159,7 +160,7 @@ def test_restore_and_import_resubmit_only_what_no_peer_has(sites, tmp_path, capl
     sites.step("redmond")
     assert [record["folder"] for record in redmond.losses("PFS1", point)] == ["/Own"]
     with sites.copy(tmp_path / "again") as other:
-        other["redmond"].restore("PFS1", point, again=True, now=other.now)
+        other["redmond"].restore("PFS1", point, resubmit_lost=True, now=other.now)
         other.settle()
         assert names(other, "PFS1") == names(other, "PFS2") == ["a", "mail", "noise"]
         assert names(other, "PFS1", "/Own") == ["mail"]
@@ -192,4 +193,4 @@ def test_last_copy_is_safe_at_a_peer_and_its_edits_cannot_be_resubmitted_there(s
     assert [record["standing"] for record in redmond.lines("state") if record["folder"] == "/Sales"] == ["delete now"]
     assert failed_checks(redmond) == failed_checks(paris) == set()
     with pytest.raises(RefusedError, match=r"Cannot resubmit PFS1:3\S* of /Sales: the edits were made in another lake"):
-        paris.restore("PFS2", point, again=True, now=sites.now)
+        paris.restore("PFS2", point, resubmit_lost=True, now=sites.now)

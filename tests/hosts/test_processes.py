@@ -15,6 +15,7 @@ from datetime import timedelta
 import pytest
 
 from pfspark.lake import Lake
+from pfspark.lake.record_queries import status_records
 from tests.support.hosts import THREE, Sites, named
 from tests.support.lakes import assert_state_is_consistent, counting_hook, failed_checks
 from tests.support.processes import kill
@@ -123,7 +124,7 @@ def assert_recovers(sites):
         addressed = [row["message_id"] for row in sent if store in {each["store"] for each in row["recipients"]}]
         received = Counter(row["message_id"] for row in rows(host, "receipts") if row["message_id"])
         assert received == dict.fromkeys(addressed, 1)
-        assert [status["equal_everywhere"] for status in sites[host].status_lines()] == [True]
+        assert [status["equal_everywhere"] for status in status_records(sites[host]._context)] == [True]
         assert_state_is_consistent(sites[host])
         assert failed_checks(sites[host]) == set()
 

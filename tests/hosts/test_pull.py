@@ -14,6 +14,7 @@ import pytest
 from pfspark.content.body_transfer import HASHES, copy_bodies
 from pfspark.errors import DamageError, LakeError
 from pfspark.lake import Lake
+from pfspark.lake.reading.snapshots import open_reader
 from pfspark.replication.execution import reporting_failures
 from pfspark.replication.hosts.access import PeerError, read_peer
 from pfspark.spark.data.conversion import rows_of, schema_of
@@ -95,9 +96,9 @@ def test_each_lake_holds_exactly_its_own_folders(backfilled):
 
 
 def test_idle_hosts_commit_nothing(backfilled):
-    before = {host: backfilled[host].version() for host in THREE}
+    before = {host: backfilled[host]._context.version() for host in THREE}
     assert [backfilled[host].round(backfilled.now).round for host in THREE] == [None] * 3
-    assert {host: backfilled[host].version() for host in THREE} == before
+    assert {host: backfilled[host]._context.version() for host in THREE} == before
 
 
 @pytest.mark.data_loss
@@ -135,7 +136,7 @@ def test_unreachable_peer_is_a_warning_and_no_timeout_expires_meanwhile(two_host
         assert sites["redmond"].run(until_quiet=True) == 1
         assert [message.split(" at ")[0] for message in caplog.messages] == ["Host paris is unreachable"]
     assert sites["redmond"].run(until_quiet=True) == 0  # the peers have not pulled yet
-    assert sites["redmond"].answers().at["main"] <= sites.now + timedelta(minutes=5)
+    assert open_reader(sites["redmond"]._context).at["main"] <= sites.now + timedelta(minutes=5)
     assert [(each["lag_rounds"], each["reachable"]) for each in sites["paris"].hosts() if each["host"] == "redmond"] == [
         (1, True)
     ]
@@ -248,7 +249,7 @@ def test_bulk_copy_takes_exactly_the_wanted_intact_bodies(spark, tmp_path, monke
     others = [row("earlier", minute=0), row("meanwhile"), row("undated", minute=None), row("undated", minute=9)]
     damaged, missing = row("damaged", "dam4ged"), row("missing")
     source = Tables.create(spark, tmp_path / "source")
-    source.append("content", rows_of("content", [*good, *others, damaged]))
+    source.writer.append("content", rows_of("content", [*good, *others, damaged]))
     peer = open_peer(spark, source.where)
     monkeypatch.setenv("PFSPARK_CACHE_ROWS", "0")
     evaluator = Evaluator(spark)
@@ -256,7 +257,7 @@ def test_bulk_copy_takes_exactly_the_wanted_intact_bodies(spark, tmp_path, monke
         target = Tables.create(spark, tmp_path / name)
         failed = copy_bodies(evaluator, peer.snapshot(), target.snapshot(), Relation.of([*good, *failing], HASHES))
         assert sorted(evaluator.collect(failed)["hash"].to_pylist()) == sorted(each["hash"] for each in failing)
-        assert sorted(target.arrow("content")["body"].to_pylist()) == [each["body"] for each in good]
+        assert sorted(target.driver.arrow("content")["body"].to_pylist()) == [each["body"] for each in good]
 
 
 @pytest.mark.data_loss
@@ -340,7 +341,7 @@ def test_failure_of_a_spark_job_is_attributed_to_the_lake_that_caused_it(two_hos
         file = new_file(sites, host, "content")
         file.write_bytes(bytes(file.stat().st_size))
     with pytest.raises(PeerError, match=r"^file \S+/redmond/content/\S+ is missing or corrupt$"):
-        read_peer(local, peer, lambda: local.append("content", peer_bodies))
+        read_peer(local, peer, lambda: local.writer.append("content", peer_bodies))
     with pytest.raises(DamageError, match=r"`content` in \S+/paris cannot be read"), reporting_failures():
         read_peer(local, peer, local_bodies.toArrow)
 

@@ -13,6 +13,7 @@ import pytest
 
 from pfspark.errors import RefusedError, UsageError
 from pfspark.lake import Lake
+from pfspark.lake.reading.snapshots import open_reader
 from pfspark.maintenance.hosts.comparison import compare
 from pfspark.query.state import store_state
 from pfspark.query.state.hosts import undrained
@@ -206,7 +207,7 @@ class Story:
                 self.sites.step()
             with suppress(AssertionError):
                 self.sites.settle(*self.serving, limit=6)
-            reader = self.sites[self.serving[0]].answers()
+            reader = open_reader(self.sites[self.serving[0]]._context)
             for retired in undrained(reader.replication, "main", reader.hosts["main"], reader.peers):
                 print(f"reactivate {retired}")
                 self.serving.append(retired)

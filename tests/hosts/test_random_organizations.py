@@ -16,6 +16,7 @@ import pytest
 
 from pfspark.errors import RefusedError
 from pfspark.lake import Lake
+from pfspark.lake.reading.snapshots import open_reader
 from tests.support.hosts import START, Sites, declaration
 from tests.support.lakes import assert_state_is_consistent, failed_checks
 
@@ -41,7 +42,7 @@ class Twins:
 
     def edit(self, count, actions):
         """Make random edits. Each store chooses among the folders and items that it showed when the phase began."""
-        self.sites.now = max(self.sites.now, self.single.answers().at["main"]) + timedelta(minutes=5)
+        self.sites.now = max(self.sites.now, open_reader(self.single._context).at["main"]) + timedelta(minutes=5)
         folders, items = list(self.single.lines("folders")), [each for each in self.single.lines("items") if not each["deleted"]]
         contested = self.rng.sample(sorted({each["name"] for each in items}), min(len(items), 4))
         start = self.sites.now

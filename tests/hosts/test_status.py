@@ -15,7 +15,10 @@ from pfspark.cli.commands import inspection
 from pfspark.cli.output import formatting
 from pfspark.config.resources import conf_folder
 from pfspark.errors import RefusedError
+from pfspark.lake.configuration.organizations import plan_declaration, retirement_blocker
 from pfspark.lake.reading import display
+from pfspark.lake.reading.snapshots import open_reader
+from pfspark.lake.record_queries import status_records
 from pfspark.query.reporting.metrics import GAUGES, PEER_GAUGES, SYNC_GAUGES, TABLE_GAUGES, Metrics, samples
 from tests.support.hosts import Sites, declaration, named
 from tests.support.output_validation import assert_declared
@@ -53,7 +56,7 @@ def declared(records):
 
 
 def status_of(lake, as_of=None):
-    [record] = declared(lake.status_lines(as_of))
+    [record] = declared(status_records(lake._context, as_of))
     return record
 
 
@@ -72,7 +75,7 @@ def peer_problems(lake, age):
 
 
 def peer_gauges(lake):
-    records = declared(samples(lake.answers()))
+    records = declared(samples(open_reader(lake._context)))
     return {record["name"].removeprefix("pfspark_peer_"): record["value"] for record in records if "peer" in record}
 
 
@@ -89,12 +92,12 @@ def test_hosts_in_sync_are_equal_everywhere(settled, run):
     ]
     assert (sales["lacks"], sales["peers"]["PFS2"]["truth"], formatting.is_settled(sales)) == (0, 0, True)
     assert lake.status()["converged"]
-    listed = [json.loads(line) for line in run("host", "list", "--json", "--lake", lake.where).splitlines()]
+    listed = [json.loads(line) for line in run("host", "list", "--json", "--lake", lake._context.where).splitlines()]
     assert [(each["host"], each["local"], each["stores"]) for each in listed] == [
         ("paris", False, ["PFS2", "PFS3"]),
         ("redmond", True, ["PFS1"]),
     ]
-    run("wait", "--at-most", "0s", "--lake", lake.where)
+    run("wait", "--at-most", "0s", "--lake", lake._context.where)
 
 
 def test_unreachable_peer_makes_sync_unknown(settled, run):
@@ -107,7 +110,15 @@ def test_unreachable_peer_makes_sync_unknown(settled, run):
         assert ">unknown</td>" in lake._repr_html_()
         [problem] = peer_problems(lake, timedelta(days=1))
         assert problem.startswith("main: Host paris is unreachable")
-        run("wait", "--at-most", "0s", "--lake", lake.where, code=1, stderr="known to be in sync after 0s. Host paris is unreach")
+        run(
+            "wait",
+            "--at-most",
+            "0s",
+            "--lake",
+            lake._context.where,
+            code=1,
+            stderr="known to be in sync after 0s. Host paris is unreach",
+        )
 
 
 def test_lag_is_shown_at_both_hosts(lagging):
@@ -128,9 +139,9 @@ def test_metrics_describe_local_stores_and_peers(lagging):
     gauges = peer_gauges(lake)
     assert {f"peer_{name}" for name in gauges} == PEER_GAUGES.keys()
     assert (gauges["reachable"], gauges["error"], gauges["lag_rounds"]) == (1, 0, 1)
-    metrics.update(lake.answers())
+    metrics.update(open_reader(lake._context))
     with lagging.unreachable("paris"):
-        metrics.update(lake.answers())
+        metrics.update(open_reader(lake._context))
     served = [sample for family in text_string_to_metric_families(metrics.text()) for sample in family.samples]
     of_paris = {sample.name: sample.value for sample in served if sample.labels.get("peer") == "paris"}
     assert (of_paris["pfspark_peer_reachable"], of_paris["pfspark_peer_error"]) == (0, 1)
@@ -155,10 +166,10 @@ def test_drain_counts_only_copies_that_were_read(settled):
 @pytest.mark.data_loss
 def test_remote_store_is_needed_unless_its_lake_shows_it_empty(settled):
     lake = settled["redmond"]
-    assert lake.needed("PFS2").startswith("it has 2 replicas and 0 edits waiting")
-    assert lake.needed("PFS3") is None
+    assert retirement_blocker(lake._context, "PFS2").startswith("it has 2 replicas and 0 edits waiting")
+    assert retirement_blocker(lake._context, "PFS3") is None
     with settled.unreachable("paris"):
-        assert lake.needed("PFS3").startswith("its host, paris, cannot be read")
+        assert retirement_blocker(lake._context, "PFS3").startswith("its host, paris, cannot be read")
 
 
 def test_whatif_is_refused(settled):
@@ -174,16 +185,18 @@ def test_commands_never_show_an_unread_peer_as_in_sync(settled, run, monkeypatch
     assert status_of(lake, lake.status()["round"])["equal_everywhere"] is None
     with settled.unreachable("paris"):
         assert token() != before
-        shown = display.as_text(lake.where, 1, list(lake.status_lines()))
+        shown = display.as_text(lake._context.where, 1, list(status_records(lake._context)))
         assert "2 replicas at host redmond, sync with other hosts unknown" in shown and "paris: unreachable" in shown
         assert "paris" not in repr(lake)  # debuggers call it implicitly, so it must not wait for a peer
         assert not lake.status()["converged"]
         [row] = lake.replicas(folder="/Sales").collect()
         assert (row["lacks"], row["peers"]["PFS2"]["truth"]) == (None, None)
-        assert "PFS2 unknown (reported" in run("status", "--check", "--lake", lake.where, code=3, stderr="paris is unreachable")
-        run("status", "--store", "PFS2", "--lake", lake.where, code=1, stderr="Store PFS2 belongs to host paris")
+        assert "PFS2 unknown (reported" in run(
+            "status", "--check", "--lake", lake._context.where, code=3, stderr="paris is unreachable"
+        )
+        run("status", "--store", "PFS2", "--lake", lake._context.where, code=1, stderr="Store PFS2 belongs to host paris")
         monkeypatch.setattr(inspection, "MAX_LISTED_REPLICAS", 1)
-        run("status", "--lake", lake.where, stderr="0 other replicas in sync")
+        run("status", "--lake", lake._context.where, stderr="0 other replicas in sync")
 
 
 @pytest.mark.exhaustive
@@ -220,7 +233,7 @@ def test_drain_of_a_remote_store(settled, lagging):
 def test_prune_keeps_remote_stores_that_are_listed_or_unread(settled, tmp_path):
     def pruned(lake):
         stores = {name: each for name, each in sites.declared["stores"].items() if name != "PFS3"}
-        plan = lake.plan({**sites.declared, "stores": stores}, prune=True)
+        plan = plan_declaration(lake._context, {**sites.declared, "stores": stores}, prune=True)
         return [row["store"] for row in plan.rows["stores"] if row["retired"]]
 
     with settled.copy(tmp_path) as sites:

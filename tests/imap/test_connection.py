@@ -40,7 +40,7 @@ def refused(lake, tmp_path, capsys, caplog):
     def run(url, *args):
         before = files()
         with caplog.at_level(logging.DEBUG):
-            code = cli.run(["sync", url, "--store", "A", "--folder", "/Shared", "--lake", lake.where, *args])
+            code = cli.run(["sync", url, "--store", "A", "--folder", "/Shared", "--lake", lake._context.where, *args])
         output = capsys.readouterr()
         assert files() == before
         assert not any(part in output.out + output.err + caplog.text for part in ("ong-s", imap_server.PASSWORD))

@@ -101,7 +101,7 @@ def test_unreadable_and_unlisted_mail_blocks_nothing_and_is_not_taken_for_delete
     proxy.fault = lambda command, send: send(command)
     assert sync(lake, proxy, delete=True) == {"pulled": 1, "known": 9, "deleted": 1}
     lake.round()
-    assert cli.run([*shlex.split(undo), "--lake", lake.where]) == 0
+    assert cli.run([*shlex.split(undo), "--lake", lake._context.where]) == 0
     lake.round()
     assert sync(lake, proxy, delete=True) == {"known": 10, "pushed": 4}
     assert subjects(server) == items(lake) | {"Flagged": ["flagged"]} and len(items(lake)["Restored"]) == 3
@@ -244,7 +244,7 @@ def test_idle_pass_needs_no_spark_and_a_new_mail_only_its_mailbox(lake, server, 
     assert sync(lake, proxy) == {"pulled": 2, "pushed": 1, "unkept": 1}
     for step in (lake.round, lambda: None):
         version, notices = lake._context.tables.log.version("imap_mapping"), Notices()
-        with Lake.open(f"file:{lake.where}", no_spark) as cold:
+        with Lake.open(f"file:{lake._context.where}", no_spark) as cold:
             assert sync(cold, proxy, left_out=notices) == {"known": 3, "unkept": 1}
         notices.take("'logo.png': it is not mail")
         assert lake._context.tables.log.version("imap_mapping") == version

@@ -105,7 +105,11 @@ def test_servers_converge_and_have_each_mail_once(seed, spark, server, other, tm
                     users.change(store, servers[store])
                 if step > 1:
                     proxy.fault = faults(random.Random(rng.random()), rng.choice(sorted(subjects(servers[store]))))
-                with without_shortcuts(), Lake.open(lake.where, spark) as process, suppress(Killed, ImapUnavailableError):
+                with (
+                    without_shortcuts(),
+                    Lake.open(lake._context.where, spark) as process,
+                    suppress(Killed, ImapUnavailableError),
+                ):
                     if step > 1 and rng.random() < 0.5:
                         process._context.tables.hook = killing(rng.randrange(2, 18))
                     if "unkept" not in sync(process, proxy, store, delete=True, **options):

@@ -8,6 +8,7 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
+from pfspark.lake.record_queries import status_records
 from tests.support import imap_server
 from tests.support.clocks import clock_ahead
 from tests.support.hosts import THREE, TWO, Sites, declaration
@@ -102,5 +103,5 @@ def test_old_copy_of_a_server_brings_nothing_back(spark, tmp_path, server, other
         sites.settle()
         assert sync(paris, other, "PFS2", delete=True) == {"known": 5, "pushed": 1, "unkept": 1}
         assert sync(paris, other, "PFS2", delete=True) == {"known": 6, "unkept": 1}
-        assert [each["waiting"] for each in paris.status_lines()] == [0]
+        assert [each["waiting"] for each in status_records(paris._context)] == [0]
         assert subjects(other) == subjects(server) | {"A": ["deleted", "moved", "stays"]}

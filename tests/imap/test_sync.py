@@ -35,7 +35,19 @@ def test_names_bodies_times_and_flags_reach_another_kind_of_server(lake, server,
     server.append("Bodies", *mails, received=ARRIVED)
     server.append("Old/Trash", mail("excluded"))
     before = server.contents()
-    command = ["sync", server.url, "--store", "A", "--folder", "/Shared", "--lake", lake.where, "--exclude", "Tr*", "--json"]
+    command = [
+        "sync",
+        server.url,
+        "--store",
+        "A",
+        "--folder",
+        "/Shared",
+        "--lake",
+        lake._context.where,
+        "--exclude",
+        "Tr*",
+        "--json",
+    ]
     assert cli.run([*command, "--dry-run"]) == 0 and not (lake._context.tables.location.path / "imap_mapping").exists()
     planned = capsys.readouterr().out
     assert cli.run(command) == 0 and capsys.readouterr().out == planned and server.contents() == before
@@ -211,7 +223,7 @@ def test_moves_renames_and_deletions(lake, server, other, caplog):
     assert items(lake) == {"A": ["moved", "stays"], "C": ["c"]}
 
     undo = re.search(r"Deleted 2 emails\. To undo that, run `pfspark (.+)`", caplog.text)[1]
-    assert cli.run([*shlex.split(undo), "--lake", lake.where]) == 0
+    assert cli.run([*shlex.split(undo), "--lake", lake._context.where]) == 0
     lake.round()
     assert sync(lake, server)["pushed"] == 2  # the batch also had the move
     assert subjects(server)["A"] == ["d1", "moved", "moved", "stays"]

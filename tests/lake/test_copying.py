@@ -12,8 +12,10 @@ from pyspark.sql import SparkSession
 
 from pfspark.errors import UsageError
 from pfspark.lake import Lake
+from pfspark.lake.configuration.organizations import update_options
+from pfspark.lake.diagnostics import why_records
 from pfspark.lake.editing import copying
-from tests.support.lakes import DAY, LakeCopier
+from tests.support.lakes import DAY, LakeCopier, in_scope
 
 NOW = datetime(2026, 1, 5, tzinfo=UTC)
 
@@ -103,10 +105,10 @@ def test_resolve_conflict_then_recover_deleted_folder(
         left_out = []
         lake.export_mail("PFS1", "/Sales", tmp_path / "won", left_out=lambda *which: left_out.append(which))
         assert left_out == [("PFS1:1", "conflicting versions other than the winner, PFS2:1")]
-        lake.set_options({"conflict": 1})  # the last writer wins, so neither rows nor records show a conflict
+        update_options(lake._context, {"conflict": 1})  # the last writer wins, so neither rows nor records show a conflict
         assert [row["conflict"] for row in lake.items("PFS1", "/Sales").collect()] == [False]
         assert [record["conflict"] for record in lake.lines("items", store="PFS1", folder="/Sales")] == [False]
-        lake.set_options({"conflict": 0})
+        update_options(lake._context, {"conflict": 0})
         edits = lake.resolve("PFS1", "/Sales", "first", "PFS1:2", at=f"{DAY}00:16:00Z")
         assert lake.resolve("PFS1", "/Sales", "first", "PFS1:2", at=f"{DAY}00:16:00Z") == edits  # repeating it is idempotent
         lake.run(f"{DAY}00:25:00Z")
@@ -122,7 +124,10 @@ def test_resolve_conflict_then_recover_deleted_folder(
                 match=r"Unknown folder '/Sales'.*\. A folder with this name was deleted and can be queried by its ID, PFS1:1\.$",
             ):
                 query()
-        causes = {record["store"]: (record["cause"], record["says"]) for record in lake.why_lines("PFS1:1", folder="PFS1:1")}
+        causes = {
+            record["store"]: (record["cause"], record["says"])
+            for record in in_scope(lake, why_records, "PFS1:1", folder="PFS1:1")
+        }
         assert causes == {
             store: ("no_replica", f"{store} no longer has a replica because the folder was deleted.")
             for store in ("PFS1", "PFS2")

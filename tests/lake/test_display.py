@@ -11,7 +11,9 @@ from pyspark.sql import SparkSession
 
 from pfspark.errors import UsageError
 from pfspark.lake import Lake
+from pfspark.lake.maintenance import tables_for_audit
 from pfspark.lake.reading import display
+from pfspark.lake.record_queries import status_records
 
 STATUS = {
     "org": "ma<in>\x1b[1m", "at": "2026-01-05T08:00:00Z", "replicas": 6, "played": True, "suspended": False, "equal": False,
@@ -44,13 +46,13 @@ def test_repr_uses_cached_state_and_survives_damage(spark: SparkSession, gap_lak
     """`repr` reads nothing that is not cached, and an unreadable lake is shown by its location."""
     with Lake.open(gap_lake_path.as_uri(), spark) as lake:
         before = repr(lake)
-        statuses = list(lake.status_lines())
+        statuses = list(status_records(lake._context))
         assert before in (f"Lake({str(gap_lake_path)!r})", repr(lake))
         assert repr(lake).splitlines()[1].startswith(f"  main: {statuses[0]['replicas']} replicas, not equal, 1 missing, at ")
         assert "<td" in lake._repr_html_() and "main" in lake._repr_html_()
         for file in (gap_lake_path / "rounds" / "_delta_log").iterdir():
             file.unlink()
-        assert repr(Lake.examine(gap_lake_path.as_uri(), spark)) == f"Lake({str(gap_lake_path)!r})"
+        assert repr(Lake(tables_for_audit(gap_lake_path.as_uri(), spark))) == f"Lake({str(gap_lake_path)!r})"
 
 
 @pytest.mark.integration
@@ -67,14 +69,14 @@ def test_repr_uses_cached_state_and_survives_damage(spark: SparkSession, gap_lak
         ("run", {"until": 3.5},
          "Invalid value 3.5 for Lake.run(until=…). Use a datetime, a string, an integer, None or a timedelta."),
         ("overdue", {"age": "6h"}, "Invalid value '6h' for Lake.overdue(age=…). Use a timedelta."),
-        ("suspend", {"suspended": "no"}, "Invalid value 'no' for Lake.suspend(suspended=…). Use True or False."),
+        ("organization", {"suspended": "no"}, "Invalid value 'no' for Lake.organization(suspended=…). Use True or False."),
     ],
 )  # fmt: skip
 def test_wrong_argument_type_raises_usage_error(gap_lake: Lake, method: str, arguments: dict[str, Any], message: str) -> None:
-    version = gap_lake.version()
+    version = gap_lake._context.version()
     with pytest.raises(UsageError) as raised:
         getattr(gap_lake, method)(**arguments)
-    assert str(raised.value) == message and gap_lake.version() == version
+    assert str(raised.value) == message and gap_lake._context.version() == version
 
 
 @pytest.mark.integration

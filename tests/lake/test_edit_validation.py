@@ -18,9 +18,12 @@ from pyspark.sql import functions as F
 from pfspark import cli
 from pfspark.errors import RefusedError, UsageError
 from pfspark.lake import Lake, context
+from pfspark.lake.diagnostics import why_records
 from pfspark.lake.editing.edits import validate_edit
 from pfspark.lake.importing import mail as imports
 from pfspark.lake.importing.mail_history import stable_names
+from pfspark.lake.record_queries import status_records
+from pfspark.lake.rounds import clocks_ahead, round_records
 from pfspark.model.constants import MAX_FOLDER_DEPTH, PARENT
 from pfspark.query.folders.folder_names import FolderNames
 from pfspark.query.folders.folder_refs import all_paths
@@ -31,7 +34,8 @@ from pfspark.storage.delta import delta_rs
 from pfspark.storage.snapshot import Snapshot
 from tests.query.test_related_folders import whole_view, without_spark
 from tests.support import mail_generator
-from tests.support.lakes import DAY, LakeCopier
+from tests.support.arrow_tables import new_rows
+from tests.support.lakes import DAY, LakeCopier, in_scope
 
 MBOX = b"From a@example.com Mon Jan  5 08:00:00 2026\nSubject: one\n\nhello\n\n"
 
@@ -207,7 +211,9 @@ def test_refused_import_can_be_repeated_at_a_replica(
         body = b"Subject: one\n\nhello\n"
         edit_id = f"mail:{stable_name}:{hashlib.sha256(body).hexdigest()}:1"
         post_externally(lake, "PFS2", lake._context.resolve_folder("main", "PFS1", "/F"), edit_id)
-        refused = [record for record in lake.said(lake.round(f"{DAY}00:10:00Z")) if record["kind"] == "refused"]
+        refused = [
+            record for record in in_scope(lake, round_records, lake.round(f"{DAY}00:10:00Z")) if record["kind"] == "refused"
+        ]
         assert [(record["edit"], record["reason"], record["type"], record["folder"], record["item"]) for record in refused] == [
             (edit_id, "no_replica_here", "post", "/F", "one")
         ]
@@ -279,7 +285,7 @@ def test_import_lost_in_restore_can_be_repeated(copy_new_lake: LakeCopier, spark
         at = f"{DAY}00:15:00Z"
         lake.import_mail(tmp_path / "b.mbox", "PFS1", "/Sales", at=at)
         first = lake.post("PFS1", "/Sales", b"mine", at=at, edit_id="mine")
-        lake.round(at, cut=["PFS1"])
+        lake.round(at, disconnected=["PFS1"])
         assert lake.import_mail(tmp_path / "b.mbox", "PFS1", "/Sales")["known"] == 1
         assert [record["changes"] for record in lake.losses("PFS1", number)] == [2]
         lake.restore("PFS1", number, now=f"{DAY}00:20:00Z", accepted_losses=lake.losses("PFS1", number))
@@ -321,13 +327,13 @@ def test_folders_with_same_path_are_distinguished_by_id(
         lake.post("PFS1", ids[1], b"x", name="x", at=f"{DAY}00:20:00Z")
         lake.run(f"{DAY}00:25:00Z")
         # each folder is in sync, although the two differ
-        assert [(record["equal"], record["waiting"]) for record in lake.status_lines()] == [(True, 0)]
+        assert [(record["equal"], record["waiting"]) for record in status_records(lake._context)] == [(True, 0)]
         lake.post("PFS2", ids[0], b"12:30", name="12:30", at=f"{DAY}00:30:00Z")
-        [waiting] = lake.status_lines()
+        [waiting] = status_records(lake._context)
         assert (waiting["waiting"], waiting["due"]) == (1, f"{DAY}00:30:00Z")
         lake.run(f"{DAY}00:35:00Z")
         # the name looks like a change number
-        assert [record["item"] for record in lake.why_lines("12:30", folder=ids[0], store="PFS1")] == ["PFS2:1"]
+        assert [record["item"] for record in in_scope(lake, why_records, "12:30", folder=ids[0], store="PFS1")] == ["PFS2:1"]
         lake.delete("PFS2", ids[0], "12:30", at=f"{DAY}00:40:00Z")
         lake.run(f"{DAY}00:40:00Z")
         folders = [(record["folder"], record.get("id")) for record in lake.lines("state") if record["store"] == "PFS2"]
@@ -375,7 +381,7 @@ def test_replica_move_validates_source_and_completes(copy_new_lake: LakeCopier, 
         with pytest.raises(RefusedError, match=r"PFS3 is not on the replica list of '/Sales'\. .* at PFS1: PFS1, PFS2\."):
             lake.replica_move("PFS1", "/Sales", "PFS3", "PFS2", print)
         assert lake.table("edits").count() == before
-        where = lake.where
+        where = lake._context.where
     output = run("replica", "move", "/Sales", "--from", "PFS1", "--to", "PFS3", "--store", "PFS2", "--play", "--lake", where,
                 "--now", f"{DAY}00:12", stderr="running rounds, waiting for the replica list to reach")  # fmt: skip
     assert output.startswith("edit ")
@@ -424,7 +430,7 @@ def test_dependent_edits_stay_ordered_when_clock_is_set_back(
         lake.folder_create("PFS1", "/New/Child", ["PFS1"])
         lake.folder_set("PFS1", "/Sales", note="later", at=f"{DAY}15:00:00Z")
         lake.post("PFS1", "/Sales", b"now, whatever is said of the folder later")
-        outputs = lake.round(f"{DAY}14:00:01Z").made
+        outputs = new_rows(lake.round(f"{DAY}14:00:01Z"))
         done = sorted(row["type"] for row in outputs["receipts"].to_pylist() if row["edit_id"])
         assert done == ["create_folder", "create_folder", "modify", "post", "post"]
         assert set(outputs["receipts"]["reason"].to_pylist()) == {None}
@@ -460,7 +466,7 @@ def test_organization_ahead_of_system_time_runs_its_next_cycle(copy_new_lake: La
         far = now.replace(minute=0, second=0, microsecond=0) + timedelta(hours=30)
         lake.round(far)
         lake.post("PFS1", "/Sales", b"today", name="today")
-        assert lake.ahead()["main"] > timedelta(hours=28)
+        assert clocks_ahead(lake._context)["main"] > timedelta(hours=28)
         assert lake.run("now") == 1  # only the work that is due now
         assert last_round_times(lake._context.tables.snapshot()) == {"main": far + timedelta(minutes=5)}
         assert lake.status()["edits"] == 0
@@ -475,10 +481,10 @@ def test_organization_ahead_of_system_time_runs_its_next_cycle(copy_new_lake: La
 def test_run_until_now_runs_only_due_work(copy_new_lake: LakeCopier, spark: SparkSession) -> None:
     with Lake.open(copy_new_lake("lake"), spark) as lake:
         lake.run("now")
-        assert not lake.ahead() and lake.status()["edits"] == 0
+        assert not clocks_ahead(lake._context) and lake.status()["edits"] == 0
         lake.post("PFS1", "/Sales", b"just now", name="just now")
         assert lake.run("now") == 1
-        assert lake.status()["edits"] == 0 and not lake.ahead()
+        assert lake.status()["edits"] == 0 and not clocks_ahead(lake._context)
         assert lake.run("now") == 0
 
 

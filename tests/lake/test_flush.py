@@ -39,7 +39,7 @@ def test_flush_delivers_what_no_setting_holds_back(spark, tmp_path, run):
         "Warning: Store PFS1 has not sent its changes to 1 folder, because the schedule is closed. Run `pfspark why` to see when "
         "they are sent.\nWarning: Store PFS1 has not sent its changes to 1 folder, because content replication is suspended."
     )
-    run("run", "--flush", "--lake", lake.where, stderr=notices)
+    run("run", "--flush", "--lake", lake._context.where, stderr=notices)
     rows = lake.items().where("not startswith(item, store)").collect()
     assert sorted((row["org"], row["store"], row["name"]) for row in rows) == [
         ("new replica", "PFS2", "waiting"), ("new replica", "PFS3", "waiting"), ("plain", "PFS1", "pending"),

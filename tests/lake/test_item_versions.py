@@ -60,7 +60,8 @@ def command(org, *args, code=0):
     """Run a command at PFS2, and return its JSON records."""
     with redirect_stdout(io.StringIO()) as stdout:
         assert (
-            cli.run([*args, "--store", "PFS2", "--folder", "/F", "--org", org.name, "--lake", org.lake.where, "--json"]) == code
+            cli.run([*args, "--store", "PFS2", "--folder", "/F", "--org", org.name, "--lake", org.lake._context.where, "--json"])
+            == code
         )
     records = [*map(json.loads, stdout.getvalue().splitlines())]
     for record in records:

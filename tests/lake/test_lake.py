@@ -11,6 +11,7 @@ from pyspark.sql import functions as F
 
 from pfspark.errors import NameWarning, RefusedError, UsageError, ViolationError
 from pfspark.lake import Lake
+from pfspark.lake.configuration.directory import set_suspended
 from pfspark.spark.graph.dag import RULES
 from tests.support.lakes import DAY, LakeCopier
 from tests.support.mutation import replace_rule
@@ -113,7 +114,7 @@ def test_mail_headers_become_item_properties(lake: Lake) -> None:
 @pytest.mark.integration
 def test_a_second_import_adds_nothing(lake: Lake) -> None:
     before = lake.table("edits").count(), lake.table("content").count()
-    mbox = Path(lake.where).parent / "in.mbox"
+    mbox = Path(lake._context.where).parent / "in.mbox"
     assert lake.import_mail([mbox], "PFS1", "/Sales") == {"posted": 0, "known": 3, "unkept": 0}
     assert (lake.table("edits").count(), lake.table("content").count()) == before
 
@@ -209,11 +210,11 @@ def test_errors_suggest_closest_name_and_write_nothing(lake: Lake) -> None:
 @pytest.mark.integration
 def test_latest_directory_update_wins(lake: Lake) -> None:
     lake.store("PFS2", preferred=True)
-    lake.suspend()
+    set_suspended(lake._context)
     stores = {row["store"]: row for row in lake._context.directory("stores").values()}
     assert (stores["PFS2"]["site"], stores["PFS2"]["preferred"]) == ("Paris", True)
     assert lake._context.organization_entry(None)["suspended"] is True
-    lake.suspend(suspended=False)
+    set_suspended(lake._context, suspended=False)
     assert lake._context.organization_entry(None)["suspended"] is False
     assert lake._context.organization_entry(None)["start"].isoformat() == f"{DAY}00:00:00+00:00"
 

@@ -24,7 +24,19 @@ from pfspark import cli
 from pfspark.config.escaping import UNSAFE_CHARACTERS
 from pfspark.errors import RefusedError, ScenarioError, UsageError
 from pfspark.lake import Lake
+from pfspark.lake.configuration.directory import remove_link
+from pfspark.lake.configuration.organizations import (
+    commit_plan,
+    declaration_record,
+    export_declaration,
+    folder_records,
+    plan_declaration,
+    retirement_blocker,
+    update_options,
+)
 from pfspark.lake.configuration.planning import Plan
+from pfspark.lake.record_queries import status_records
+from tests.support.lakes import in_scope
 from tests.support.output_validation import assert_declared
 
 START = "2026-01-05T00:00:00Z"
@@ -111,19 +123,19 @@ def summarize(plan: Plan) -> list[tuple[str, str, str, dict[str, str]]]:
 
 
 def test_apply_creates_organization(lake: Lake, file: Path) -> None:
-    assert summarize(lake.plan(file)) == PLAN
-    assert lake.organizations == []  # planning writes nothing
+    assert summarize(plan_declaration(lake._context, file)) == PLAN
+    assert lake._context.organizations == []  # planning writes nothing
     applied = lake.apply(file)
     assert (summarize(applied), applied.org, applied.store, applied.unlinked) == (PLAN, "main", "PFS1", ())
-    again = lake.plan(file, prune=True)
+    again = plan_declaration(lake._context, file, prune=True)
     assert (summarize(again), again.is_empty) == ([], True)
-    assert lake.stores_by_name() == [("main", "PFS1"), ("main", "PFS2"), ("main", "PFS3")]
+    assert lake._context.all_stores() == [("main", "PFS1"), ("main", "PFS2"), ("main", "PFS3")]
 
 
 @pytest.mark.integration
 def test_exported_declaration_round_trips(lake: Lake, file: Path, tmp_path: Path) -> None:
     lake.apply(file)
-    declaration = lake.declared()
+    declaration = export_declaration(lake._context)
     assert declaration["stores"]["PFS3"] == {
         "site": "Paris",
         "version": "2003",
@@ -132,20 +144,20 @@ def test_exported_declaration_round_trips(lake: Lake, file: Path, tmp_path: Path
     }
     assert declaration["links"] == [{"sites": ["Paris", "Redmond"], "cost": 3, "delay": "5m"}]
     assert declaration["folders"]["/Sales"] == {"replicas": ["PFS1", "PFS3"], "age_limit": "30d", "schedule": "every 2 hours"}
-    assert_declared(lake.declared_line())
+    assert_declared(declaration_record(lake._context))
     back = tmp_path / "back.toml"
     back.write_text(tomlkit.dumps(declaration))
-    assert lake.plan(back, prune=True).is_empty
+    assert plan_declaration(lake._context, back, prune=True).is_empty
     other = lake.apply({**declaration, "name": "other"}, org="other")
     assert other.count("add") == len(PLAN)
-    assert {**lake.declared(org="other"), "name": "main"} == declaration
+    assert {**export_declaration(lake._context, org="other"), "name": "main"} == declaration
 
 
 @pytest.mark.integration
 @pytest.mark.data_loss
 def test_undeclared_objects_are_kept(lake: Lake, file: Path) -> None:
     lake.apply(file)
-    stays = lake.plan({"stores": {"PFS1": {}}})
+    stays = plan_declaration(lake._context, {"stores": {"PFS1": {}}})
     assert stays.is_empty
     assert [record[:3] for record in summarize(stays)] == [
         *(("stays", "option", name) for name in ("backfill_timeouts_local", "backfill_timeouts_remote", "interval")),
@@ -183,8 +195,8 @@ def test_apply_updates_individual_settings(lake: Lake, file: Path) -> None:
         ),
     }
     assert ("stays", "replica", "/Sales", {"replicas": "PFS3"}) in summarize(applied)
-    assert lake.plan(declaration).is_empty
-    assert lake.declared()["folders"]["/Sales"]["schedule"] == "every 2 hours"
+    assert plan_declaration(lake._context, declaration).is_empty
+    assert export_declaration(lake._context)["folders"]["/Sales"]["schedule"] == "every 2 hours"
 
 
 @pytest.mark.integration
@@ -207,7 +219,7 @@ def test_prune_removes_undeclared_objects(lake: Lake, file: Path) -> None:
         ("remove", "folder", "/Sales/West"),
     ]
     assert pruned.unlinked == ("Lyon", "Redmond")
-    back = lake.declared()
+    back = export_declaration(lake._context)
     assert (back["policy"], back["links"], [*back["folders"]]) == ({}, [], ["/Kept"])
     assert back["stores"] == {
         "PFS1": {"site": "Redmond", "version": "2007"},
@@ -216,8 +228,8 @@ def test_prune_removes_undeclared_objects(lake: Lake, file: Path) -> None:
     }
     assert back["folders"]["/Kept"]["replicas"] == ["PFS1"]
     assert back["folders"]["/Kept"]["conflict"] == 2  # a property can be changed but not unset
-    assert lake.plan(declaration, prune=True).is_empty
-    assert summarize(lake.plan({"stores": {"PFS3": {}}}))[0] == (
+    assert plan_declaration(lake._context, declaration, prune=True).is_empty
+    assert summarize(plan_declaration(lake._context, {"stores": {"PFS3": {}}}))[0] == (
         "change",
         "store",
         "PFS3",
@@ -231,7 +243,9 @@ def test_prune_removes_undeclared_objects(lake: Lake, file: Path) -> None:
 def test_replacing_a_replica_takes_two_edits(lake: Lake, file: Path) -> None:
     """The list is never empty, and the old replica stays until others have its changes (R142)."""
     lake.apply(file)
-    plan = lake.plan({"stores": {"PFS1": {"site": "Redmond"}}, "folders": {"/Kept": {"replicas": ["PFS1"]}}}, prune=True)
+    plan = plan_declaration(
+        lake._context, {"stores": {"PFS1": {"site": "Redmond"}}, "folders": {"/Kept": {"replicas": ["PFS1"]}}}, prune=True
+    )
     kept = next(row for row in lake._context.current().records("edits") if ("name", "Kept") in row["properties"])
     assert [(row["action"], row["properties"]) for row in plan.rows["edits"] if row["folder"] == f"@{kept['edit_id']}"] == [
         ("set_folder", [("replica:PFS1", "listed")]),
@@ -259,7 +273,7 @@ def test_replacing_a_replica_takes_two_edits(lake: Lake, file: Path) -> None:
 def test_invalid_declaration_is_rejected(lake: Lake, declaration: dict[str, Any], message: str) -> None:
     with pytest.raises((ScenarioError, UsageError), match=message):
         lake.apply(declaration)
-    assert lake.organizations == []
+    assert lake._context.organizations == []
 
 
 @pytest.mark.integration
@@ -276,7 +290,7 @@ def test_refused_edit_rejects_whole_declaration(lake: Lake, file: Path) -> None:
         lake.apply({"folders": {"/C": {}}}, store="PFS9")
     deep = "".join(f"/{level}" for level in range(1, 33))
     lake.apply({"folders": {deep[: deep.index(f"/{level}") + len(f"/{level}")]: {} for level in range(1, 33)}})
-    assert lake.plan({"folders": {"/C": {}}}).count("add") == 1
+    assert plan_declaration(lake._context, {"folders": {"/C": {}}}).count("add") == 1
 
 
 def test_folders_require_a_store(lake: Lake) -> None:
@@ -290,7 +304,7 @@ def test_scenario_keys_are_ignored_and_reported(lake: Lake) -> None:
     scenario_keys = {"start": START, "end": "6h", "interval": "15m", "steps": [], "seed": 3}
     plan = lake.apply({**scenario_keys, "stores": {"P1": {}}, "folders": {"/F": {"holds": "P1:1-3"}}})
     assert plan.left_out == ("end", "interval", "seed", "steps", "holds")
-    assert lake.plan({"stores": {"P1": {}}, "folders": {"/F": {}}}, prune=True).is_empty
+    assert plan_declaration(lake._context, {"stores": {"P1": {}}, "folders": {"/F": {}}}, prune=True).is_empty
 
 
 def test_profile_and_options_change_together(lake: Lake) -> None:
@@ -298,7 +312,7 @@ def test_profile_and_options_change_together(lake: Lake) -> None:
     store = {"stores": {"PFS1": {"site": "Redmond"}}}
     lake.apply({**store, "profile": "exchange_2003", "policy": {"startup_status": "all"}})
     lake.apply({"profile": "exchange_2007", "policy": {"startup_status": "off"}})
-    assert lake.declared()["profile"] == "exchange_2007" and lake.declared()["policy"] == {}
+    assert export_declaration(lake._context)["profile"] == "exchange_2007" and export_declaration(lake._context)["policy"] == {}
 
 
 @pytest.mark.integration
@@ -306,9 +320,9 @@ def test_invalid_stored_policy_is_replaced(lake: Lake, file: Path) -> None:
     lake.apply(file)
     entry = {**lake._context.directory("organizations")[("main",)], "options": '{"bogus": 1}'}
     lake._context.write_directory("organizations", entry)
-    assert not lake.plan({"stores": {"PFS1": {}}}).is_empty
+    assert not plan_declaration(lake._context, {"stores": {"PFS1": {}}}).is_empty
     lake.apply({"stores": {"PFS1": {}}})
-    assert lake.declared()["policy"] == {}
+    assert export_declaration(lake._context)["policy"] == {}
 
 
 # --- random pairs of organizations ---
@@ -371,9 +385,9 @@ def any_organization(draw: st.DrawFn) -> dict[str, Any]:
     return declaration
 
 
-def assert_matches(lake: Lake, declaration: dict[str, Any]) -> None:
+def assert_matches(lake: OrgScope, declaration: dict[str, Any]) -> None:
     """Assert that the lake's configuration includes everything in the declaration."""
-    back = lake.declared()
+    back = lake.exported()
     assert (back["profile"], bool(back.get("suspended"))) == (declaration["profile"], declaration["suspended"])
     for name, store in declaration["stores"].items():
         assert back["stores"][name].items() >= {k: v for k, v in store.items() if v not in (False, "Always")}.items()
@@ -391,6 +405,12 @@ class OrgScope:
 
     def __getattr__(self, name: str) -> Any:
         return partial(getattr(self._lake, name), org=self._org)
+
+    def plan(self, declaration: dict[str, Any], *, prune: bool = False) -> Any:
+        return plan_declaration(self._lake._context, declaration, prune=prune, org=self._org)
+
+    def exported(self) -> dict[str, Any]:
+        return export_declaration(self._lake._context, org=self._org)
 
 
 @pytest.fixture(scope="module")
@@ -414,7 +434,7 @@ def test_second_declaration_replaces_first(new_organizations: Iterator[Any], one
     lake.apply(other, prune=True)
     assert lake.plan(other, prune=True).is_empty
     assert_matches(lake, other)
-    back = lake.declared()
+    back = lake.exported()
     assert {name for name, store in back["stores"].items() if not store.get("retired")} == set(other["stores"])
     assert back["folders"].keys() == other["folders"].keys()
     for path, entry in other["folders"].items():
@@ -456,7 +476,7 @@ def test_second_declaration_replaces_first_across_rounds(
 
     def assert_pruned(scope: Any, declaration: dict[str, Any]) -> None:
         assert scope.plan(declaration, prune=True).is_empty
-        back = scope.declared()
+        back = scope.exported()
         assert {name for name, store in back["stores"].items() if not store.get("retired")} == set(declaration["stores"])
         lists = {path: set(folder["replicas"]) for path, folder in back["folders"].items()}
         assert lists == {
@@ -485,10 +505,10 @@ def test_second_declaration_replaces_first_across_rounds(
         for_each(assert_pruned)
         run_daily(range(17, 23))
         for_each(assert_pruned)
-        assert not lake.unfit
+        assert not lake._context.config_errors
         assert [record for record in lake.audit() if record.get("rows")] == []
         modern = {f"org {index}" for index, (_, other) in enumerate(pairs) if other["profile"] == "modern"}
-        assert {record["org"] for record in lake.status_lines() if not record["equal"]} & modern == set()
+        assert {record["org"] for record in status_records(lake._context) if not record["equal"]} & modern == set()
 
 
 @pytest.fixture(scope="module")
@@ -507,19 +527,19 @@ def running_lake(tmp_path_factory: pytest.TempPathFactory, spark: SparkSession) 
 def test_organization_matches_file_after_rounds(running_lake: Lake, tmp_path: Path) -> None:
     path = tmp_path / "org.toml"
     path.write_text(FILE)
-    plan = running_lake.plan(path)
+    plan = plan_declaration(running_lake._context, path)
     assert plan.is_empty
     assert summarize(plan) == [("stays", "store", "PFS9", {"site": "Redmond", "version": "2007"})]
     assert {(row["path"], row["store"]) for row in running_lake.folders().collect()} == {
         (path, store) for path in ("/Sales", "/Sales/West", "/Kept") for store in ("PFS1", "PFS2", "PFS3")
     }
-    [record] = running_lake.folder_lines("/Sales", store="PFS3")
+    [record] = in_scope(running_lake, folder_records, "/Sales", store="PFS3")
     assert_declared(record)
     assert record["properties"] == {"age_limit": "30d", "schedule": "every 2 hours"}
     assert record["replicas"] == {"PFS1": "active", "PFS3": "active"}
-    assert [*running_lake.folder_lines(record["id"], store="PFS3")] == [record]
+    assert [*in_scope(running_lake, folder_records, record["id"], store="PFS3")] == [record]
     with pytest.raises(UsageError, match=r"Unknown folder '/Sale'\. Did you mean '/Sales'"):
-        list(running_lake.folder_lines("/Sale"))
+        list(in_scope(running_lake, folder_records, "/Sale"))
 
 
 @pytest.mark.exhaustive
@@ -529,9 +549,11 @@ def test_object_merge_stamps_are_not_shown_as_properties(spark: SparkSession, tm
         whole = FILE.replace("[policy]", '[policy]\nhierarchy_merge = "object"')
         lake.apply(tomlkit.parse(whole), at=START)
         lake.round(START)
-        [record] = lake.folder_lines("/Kept", store="PFS1")
+        [record] = in_scope(lake, folder_records, "/Kept", store="PFS1")
         assert not [name for name in record["properties"] if name.startswith("*")]
-        assert lake.plan(tomlkit.parse(tomlkit.dumps(lake.declared())), prune=True).is_empty
+        assert plan_declaration(
+            lake._context, tomlkit.parse(tomlkit.dumps(export_declaration(lake._context))), prune=True
+        ).is_empty
 
 
 @pytest.mark.data_loss
@@ -539,7 +561,7 @@ def test_object_merge_stamps_are_not_shown_as_properties(spark: SparkSession, tm
 def test_prune_keeps_store_with_replicas(running_lake: Lake) -> None:
     """The store may have the only copy, so it is removed from the replica lists first."""
     declaration = {"stores": {"PFS1": {"site": "Redmond"}, "PFS2": {"site": "Redmond"}}, "folders": {"/Sales": {}, "/Kept": {}}}
-    plan = running_lake.plan(declaration, prune=True)
+    plan = plan_declaration(running_lake._context, declaration, prune=True)
     records = {(change.of, change.name): change for change in plan.changes}
     assert records["store", "PFS3"].what == "stays"
     assert "has 2 replicas and 0 edits waiting; run `pfspark drain PFS3`" in str(records["store", "PFS3"].says)
@@ -552,7 +574,7 @@ def test_prune_keeps_store_with_replicas(running_lake: Lake) -> None:
     "store, warning", [("PFS3", "it has 2 replicas and 0 edits waiting; run `pfspark drain PFS3` to see"), ("PFS9", "")]
 )
 def test_retiring_store_in_file_reports_its_replicas(running_lake: Lake, store: str, warning: str) -> None:
-    plan = running_lake.plan({"stores": {store: {"site": "Redmond", "retired": True}}})
+    plan = plan_declaration(running_lake._context, {"stores": {store: {"site": "Redmond", "retired": True}}})
     [change] = (each for each in plan.changes if (each.of, each.name) == ("store", store))
     assert (change.what, change.after["retired"]) == ("change", True)
     assert (change.says or "").startswith(warning) and bool(change.says) == bool(warning)
@@ -563,32 +585,34 @@ def test_retired_store_gets_no_new_replicas(running_lake: Lake) -> None:
     """Its existing replicas may still be declared, because an exported declaration lists them."""
     declaration = {"stores": {"PFS3": {"site": "Paris", "retired": True}}}
     with pytest.raises(RefusedError, match="Folder '/New' lists only retired stores as replicas: PFS3"):
-        running_lake.plan(declaration | {"folders": {"/New": {"replicas": ["PFS3"]}}})
+        plan_declaration(running_lake._context, declaration | {"folders": {"/New": {"replicas": ["PFS3"]}}})
     for path, action in (("/New", "add"), ("/Kept", "same")):
-        plan = running_lake.plan(declaration | {"folders": {path: {"replicas": ["PFS2", "PFS3"]}}})
+        plan = plan_declaration(running_lake._context, declaration | {"folders": {path: {"replicas": ["PFS2", "PFS3"]}}})
         records = [(change.of, change.what, change.says) for change in plan.changes if change.name == path]
         reason = "a retired store cannot take new replicas"
         assert records == [("replica", "stays", reason), ("folder", action, None)]
         assert all("replica:PFS3" not in dict(edit["properties"]) for edit in plan.rows["edits"])
-    assert not running_lake.plan(declaration | {"folders": {"/Sales": {"replicas": ["PFS1", "PFS3"]}}}).rows["edits"]
+    assert not plan_declaration(
+        running_lake._context, declaration | {"folders": {"/Sales": {"replicas": ["PFS1", "PFS3"]}}}
+    ).rows["edits"]
 
 
 @pytest.mark.data_loss
 @pytest.mark.integration
 def test_remote_changes_are_neither_pruned_nor_recreated(running_lake: Lake, tmp_path: Path, spark: SparkSession) -> None:
     """The editing store PFS1 lacks the changes, both while they are pending at PFS3 and while they are in flight."""
-    with Lake.open(shutil.copytree(running_lake.where, tmp_path / "lake"), spark) as lake:
+    with Lake.open(shutil.copytree(running_lake._context.where, tmp_path / "lake"), spark) as lake:
         lake.folder_rename("PFS3", "/Kept", "Held", at="2026-01-05T00:41:00Z")
         lake.folder_move("PFS3", "/Sales/West", "/Kept", at="2026-01-05T00:40:00Z")
         for until in (None, "2026-01-05T00:50:00Z"):
             if until:
                 lake.run(until)
-            assert lake.declared(store="PFS1")["folders"].keys() == {"/Kept", "/Sales", "/Sales/West"}
+            assert export_declaration(lake._context, store="PFS1")["folders"].keys() == {"/Kept", "/Sales", "/Sales/West"}
             with pytest.raises(RefusedError, match=r"'/Held' \(PFS.:.\) was renamed or moved at another store, and"):
-                lake.plan({"folders": {"/Held": {}}}, store="PFS1")
-            declaration = lake.declared(store="PFS1")
+                plan_declaration(lake._context, {"folders": {"/Held": {}}}, store="PFS1")
+            declaration = export_declaration(lake._context, store="PFS1")
             declaration["folders"] = {"/Sales": {}, "/Sales/West": {}}
-            pruned = lake.plan(declaration, store="PFS1", prune=True)
+            pruned = plan_declaration(lake._context, declaration, store="PFS1", prune=True)
             kept = {change.name: (change.what, change.says) for change in pruned.changes if change.of == "folder"}["/Kept"]
             assert kept == ("stays", "another store added a subfolder, and the change has not reached PFS1")
             assert not [edit for edit in pruned.rows["edits"] if edit["action"] == "delete_folder"]
@@ -599,9 +623,11 @@ def test_remote_changes_are_neither_pruned_nor_recreated(running_lake: Lake, tmp
             assert [record["store"] for record in lake.lines("folders", folder=path, store="PFS1")] == ["PFS1"]
         lake.folder_create("PFS3", "/New", ["PFS3"], at="2026-01-05T00:51:00Z")
         with pytest.raises(RefusedError, match=r"'/New' \(@create_folder:.*was created at another store"):
-            lake.plan({"folders": {"/New": {}}}, store="PFS1")
+            plan_declaration(lake._context, {"folders": {"/New": {}}}, store="PFS1")
         lake.folder_rename("PFS1", "/Sales", "Trade", at="2026-01-05T00:52:00Z")
-        back = lake.plan({"folders": {"/Sales": {}}}, store="PFS1")  # PFS3's view is outdated, not a remote change
+        back = plan_declaration(
+            lake._context, {"folders": {"/Sales": {}}}, store="PFS1"
+        )  # PFS3's view is outdated, not a remote change
         assert [change.what for change in back.changes if change.name == "/Sales"] == ["add"]
 
 
@@ -609,30 +635,32 @@ def test_remote_changes_are_neither_pruned_nor_recreated(running_lake: Lake, tmp
 @pytest.mark.integration
 def test_concurrent_apply_is_refused(running_lake: Lake, tmp_path: Path, spark: SparkSession) -> None:
     """Otherwise each folder would exist twice and its path would be ambiguous. A plan without folder edits still succeeds."""
-    with Lake.open(shutil.copytree(running_lake.where, tmp_path / "lake"), spark) as lake:
+    with Lake.open(shutil.copytree(running_lake._context.where, tmp_path / "lake"), spark) as lake:
         store_settings = ({}, {}, {"PFS9": {"site": "Rome"}})
-        one, other, third = (lake.plan({"folders": {"/New": {}}, "stores": stores}) for stores in store_settings)
-        store_plan = lake.plan({"stores": {"PFS9": {"site": "Oslo"}}})
-        lake.carry_out(one)
+        one, other, third = (
+            plan_declaration(lake._context, {"folders": {"/New": {}}, "stores": stores}) for stores in store_settings
+        )
+        store_plan = plan_declaration(lake._context, {"stores": {"PFS9": {"site": "Oslo"}}})
+        commit_plan(lake._context, one)
         with pytest.raises(RefusedError, match="The folders were changed by another writer"):
-            lake.carry_out(other)
+            commit_plan(lake._context, other)
         with pytest.raises(RefusedError, match="The folders were changed by another writer"):
-            lake.carry_out(third)
-        lake.carry_out(store_plan)
-        assert lake.declared()["stores"]["PFS9"]["site"] == "Oslo"
+            commit_plan(lake._context, third)
+        commit_plan(lake._context, store_plan)
+        assert export_declaration(lake._context)["stores"]["PFS9"]["site"] == "Oslo"
         assert len(lake.table("edits").where("edit_id like 'create_folder:%'").collect()) == 4
         lake.post("PFS1", "/Sales", b"one", at="2026-01-05T00:41:00Z")
-        late = lake.plan({"folders": {"/Later": {}}})
+        late = plan_declaration(lake._context, {"folders": {"/Later": {}}})
         lake.post("PFS1", "/Sales", b"two", at="2026-01-05T00:42:00Z")  # item edits do not conflict
-        lake.carry_out(late)
-        assert "/Later" in lake.declared()["folders"]
+        commit_plan(lake._context, late)
+        assert "/Later" in export_declaration(lake._context)["folders"]
 
 
 @pytest.fixture
 def incoming_lake(running_lake: Lake, tmp_path: Path, spark: SparkSession) -> Iterator[Lake]:
     """A lake with two pending edits at PFS1: a folder whose replica is on PFS9, and a post."""
-    with Lake.open(shutil.copytree(running_lake.where, tmp_path / "lake"), spark) as lake:
-        assert lake.needed("PFS9") is None
+    with Lake.open(shutil.copytree(running_lake._context.where, tmp_path / "lake"), spark) as lake:
+        assert retirement_blocker(lake._context, "PFS9") is None
         lake.folder_create("PFS1", "/Ninth", ["PFS9"], at="2026-01-05T00:41:00Z")
         lake.post("PFS1", "/Sales", b"one", at="2026-01-05T00:41:00Z")
         yield lake
@@ -642,12 +670,12 @@ def incoming_lake(running_lake: Lake, tmp_path: Path, spark: SparkSession) -> It
 @pytest.mark.integration
 def test_prune_keeps_store_with_incoming_folder(incoming_lake: Lake) -> None:
     """The exception is a plan at PFS1, which removes the list entry. PFS2 does not see that entry yet."""
-    assert incoming_lake.needed("PFS9") == (
+    assert retirement_blocker(incoming_lake._context, "PFS9") == (
         "it has 0 replicas and 0 edits waiting, and is due to receive 1 more folder; "
         "run `pfspark drain PFS9` to see how to empty it"
     )
     file = {"stores": {each: {} for each in ("PFS1", "PFS2", "PFS3")}, "folders": {"/Sales": {}, "/Kept": {}}}
-    plans = [incoming_lake.plan(file, store=editor, prune=True) for editor in ("PFS1", "PFS2")]
+    plans = [plan_declaration(incoming_lake._context, file, store=editor, prune=True) for editor in ("PFS1", "PFS2")]
     seen, unseen = ({change.name: change for change in plan.changes if change.of == "store"}["PFS9"] for plan in plans)
     assert (seen.what, unseen.what) == ("remove", "stays")
     assert "is due to receive 1 more folder" in str(unseen.says)
@@ -662,7 +690,7 @@ def test_drain_reports_what_blocks_a_shutdown(
     alone = running_lake.drain("PFS9", until=timedelta(hours=1))
     assert (alone["empty"], alone["coming"], alone["waiting"], alone["lost_now"]) == (alone["at"], [], 0, [])
     incoming_lake.close()
-    assert cli.run(("drain", "PFS9", "--until", "1h", "--lake", incoming_lake.where)) == 0
+    assert cli.run(("drain", "PFS9", "--until", "1h", "--lake", incoming_lake._context.where)) == 0
     output = capsys.readouterr().out
     assert "PFS9 has 0 replicas; it has pending replicas of /Ninth; shutting it down now would lose" in output
     incoming_lake.store("PFS3", retired=True)
@@ -679,8 +707,10 @@ def test_drain_reports_what_blocks_a_shutdown(
 @pytest.mark.exhaustive
 def test_editing_store_must_have_hierarchy(running_lake: Lake) -> None:
     with pytest.raises(RefusedError, match=r"PFS9 has no hierarchy until the next round\. Use PFS1"):
-        running_lake.plan({"folders": {"/Sales": {}}}, store="PFS9")
-    first_named = running_lake.plan({"stores": {"PFS9": {}, "PFS2": {}}, "folders": {"/New": {"replicas": ["PFS9"]}}})
+        plan_declaration(running_lake._context, {"folders": {"/Sales": {}}}, store="PFS9")
+    first_named = plan_declaration(
+        running_lake._context, {"stores": {"PFS9": {}, "PFS2": {}}, "folders": {"/New": {"replicas": ["PFS9"]}}}
+    )
     assert (first_named.store, [row["store"] for row in first_named.rows["edits"]]) == ("PFS2", ["PFS2"])
 
 
@@ -690,21 +720,21 @@ def test_new_store_does_not_recreate_existing_folders(running_lake: Lake) -> Non
     """The hierarchy exists, but the file declares only the new store."""
     declaration = {"stores": {"NEW": {"site": "Redmond"}}, "folders": {"/Sales": {"replicas": ["NEW"]}}}
     with pytest.raises(RefusedError, match=r"NEW has no hierarchy until the next round\. Use PFS1 or PFS2 or PFS3"):
-        running_lake.plan(declaration, prune=True)
+        plan_declaration(running_lake._context, declaration, prune=True)
 
 
 @pytest.mark.exhaustive
 def test_unlink_removes_link(running_lake: Lake) -> None:
-    before = {(row["from_site"], row["to_site"]) for row in running_lake.links().collect()}
+    before = {(row["from_site"], row["to_site"]) for row in running_lake.lines("links")}
     assert before == {("Redmond", "Paris"), ("Paris", "Redmond")}
-    running_lake.unlink("Redmond", "Paris", both=False)
-    assert [(row["from_site"], row["to_site"]) for row in running_lake.links().collect()] == [("Paris", "Redmond")]
+    remove_link(running_lake._context, "Redmond", "Paris", both=False)
+    assert [(row["from_site"], row["to_site"]) for row in running_lake.lines("links")] == [("Paris", "Redmond")]
     with pytest.raises(UsageError, match=r"no link from 'Redmond' to 'Paris'\. Did you mean 'Paris Redmond'"):
-        running_lake.unlink("Redmond", "Paris", both=False)
+        remove_link(running_lake._context, "Redmond", "Paris", both=False)
     assert running_lake.run(until="2026-01-05T01:00:00Z")
-    assert not running_lake.unfit
+    assert not running_lake._context.config_errors
     running_lake.link("Redmond", "Paris", 3, "5m", both=False)
-    assert len(running_lake.links().collect()) == 2
+    assert len([*running_lake.lines("links")]) == 2
 
 
 # --- the command line ---
@@ -763,26 +793,26 @@ def test_apply_reads_file_only_once(lake: Lake, tmp_path: Path) -> None:
     os.mkfifo(pipe := tmp_path / "pipe")
     with ThreadPoolExecutor(1) as other:
         written = other.submit(pipe.write_text, FILE)
-        assert cli.run(["apply", str(pipe), "--prune", "--lake", lake.where]) == 0
+        assert cli.run(["apply", str(pipe), "--prune", "--lake", lake._context.where]) == 0
         assert written.result()
-    assert lake.stores_by_name() == [("main", "PFS1"), ("main", "PFS2"), ("main", "PFS3")]
+    assert lake._context.all_stores() == [("main", "PFS1"), ("main", "PFS2"), ("main", "PFS3")]
     with pytest.raises(UsageError, match="No stores are declared"):
-        lake.plan({}, prune=True)
+        plan_declaration(lake._context, {}, prune=True)
 
 
 @pytest.mark.integration
 def test_invalid_store_and_link_values_are_not_written(lake: Lake) -> None:
     lake.apply(tomlkit.parse(FILE))
-    before = lake.declared()
+    before = export_declaration(lake._context)
     with pytest.raises(UsageError, match=r"Invalid value '0:00:00'\. Use a duration greater than zero"):
         lake.store("PFS1", interval=timedelta(0))
     with pytest.raises(UsageError, match=r"The link 'Paris to Redmond' has invalid cost .*\. Use an integer"):
         lake.link("Paris", "Redmond", cost=2**63)
     with pytest.raises(UsageError, match=r"Invalid link cost -1\. Use a non-negative integer"):
         lake.link("Paris", "Redmond", cost=-1)
-    assert lake.declared() == before
-    lake.unlink("Paris", "Redmond")  # a removed link has a null cost
-    assert lake.declared() != before
+    assert export_declaration(lake._context) == before
+    remove_link(lake._context, "Paris", "Redmond")  # a removed link has a null cost
+    assert export_declaration(lake._context) != before
 
 
 @pytest.mark.integration
@@ -790,13 +820,13 @@ def test_invalid_store_and_link_values_are_not_written(lake: Lake) -> None:
 def test_concurrent_directory_update_is_not_overwritten(lake: Lake, monkeypatch: pytest.MonkeyPatch) -> None:
     """The second of two concurrent updates of an entry is refused, because it is based on the earlier row."""
     lake.apply(tomlkit.parse(FILE))
-    other = Lake.open(Path(lake.where).as_uri(), no_spark)
-    plan = lake.plan({"policy": {"conflict": 1}, "stores": {"PFS1": {"preferred": True}}})
-    other.set_options({"conflict": 2})
+    other = Lake.open(Path(lake._context.where).as_uri(), no_spark)
+    plan = plan_declaration(lake._context, {"policy": {"conflict": 1}, "stores": {"PFS1": {"preferred": True}}})
+    update_options(other._context, {"conflict": 2})
     other.store("PFS1", interval="20m")
-    before = other.declared()
+    before = export_declaration(other._context)
     with pytest.raises(RefusedError, match=r"The organization 'main' was changed by another writer\. Review it"):
-        lake.carry_out(plan)
+        commit_plan(lake._context, plan)
     append = lake._context.tables.writer.append
 
     def append_after_other(*rows: Any, **kwargs: Any) -> None:
@@ -809,11 +839,11 @@ def test_concurrent_directory_update_is_not_overwritten(lake: Lake, monkeypatch:
     ):
         meanwhile.setattr(lake._context.tables.writer, "append", append_after_other)
         lake.store("PFS1", preferred=True)
-    assert lake.declared()["stores"]["PFS1"] == {**before["stores"]["PFS1"], "schedule": "Never"}
+    assert export_declaration(lake._context)["stores"]["PFS1"] == {**before["stores"]["PFS1"], "schedule": "Never"}
     lake.store("PFS1", preferred=True)
     other.store("PFS2", preferred=True)  # updates of different entries do not conflict
     lake.store("PFS3", preferred=True)
-    assert all(settings["preferred"] for settings in lake.declared()["stores"].values())
+    assert all(settings["preferred"] for settings in export_declaration(lake._context)["stores"].values())
 
 
 @pytest.mark.integration
@@ -821,11 +851,11 @@ def test_show_escapes_invisible_characters(lake: Lake, capsys: pytest.CaptureFix
     """Zero-width, bidirectional and line-breaking characters must survive, or the output would describe another organization."""
     lake.apply(tomlkit.parse(FILE) | {"folders": {"/So\u00adft": {"description": "two\u2028lines \u200f\x85"}}})
     capsys.readouterr()
-    assert cli.run(["show", "--lake", lake.where]) == 0
+    assert cli.run(["show", "--lake", lake._context.where]) == 0
     shown = capsys.readouterr().out
     assert not UNSAFE_CHARACTERS.search(shown.replace("\n", ""))
     assert tomlkit.parse(shown)["folders"]["/So\u00adft"]["description"] == "two\u2028lines \u200f\x85"
-    assert lake.plan(tomlkit.parse(shown), prune=True).is_empty
+    assert plan_declaration(lake._context, tomlkit.parse(shown), prune=True).is_empty
 
 
 @pytest.mark.parametrize(
@@ -874,7 +904,7 @@ def test_values_that_a_file_cannot_express_are_rejected(pfspark: Run, lake: Lake
         with pytest.raises(UsageError, match="Use a"):
             lake.link("Redmond", "Paris", delay=timedelta(days=days))
     lake.link("Redmond", "Paris", delay=timedelta(days=36_500))
-    assert lake.plan(lake.declared()).is_empty
+    assert plan_declaration(lake._context, export_declaration(lake._context)).is_empty
 
 
 @pytest.mark.parametrize("args", [["init"], ["init", "--from", "org.toml"]])

@@ -10,7 +10,11 @@ from pyspark.sql import SparkSession
 from pfspark import cli
 from pfspark.errors import LakeError, RefusedError, UsageError
 from pfspark.lake import Lake
+from pfspark.lake.configuration.organizations import export_declaration, plan_declaration, retirement_blocker
+from pfspark.lake.diagnostics import diff_records, why_records
+from pfspark.lake.reading.snapshots import open_reader
 from pfspark.query.reporting.metrics import gauge_values
+from tests.support.lakes import in_scope
 
 pytestmark = pytest.mark.exhaustive
 
@@ -49,9 +53,9 @@ def test_retired_store_refuses_edits_and_restores(lake: Lake) -> None:
         lake.restore("PFS1", 1)
     with pytest.raises(RefusedError, match="PFS1 is retired"):
         lake.losses("PFS1", 1)  # before the user is asked to accept the losses
-    declaration = lake.declared()
+    declaration = export_declaration(lake._context)
     # planning at PFS1 would create the newer folders again
-    assert lake.plan(declaration, at=f"{DAY}06:00:00Z").rows.get("edits", []) == []
+    assert plan_declaration(lake._context, declaration, at=f"{DAY}06:00:00Z").rows.get("edits", []) == []
     assert declaration["stores"]["PFS1"]["retired"] is True
 
 
@@ -67,16 +71,16 @@ def test_queries_ignore_hierarchy_of_retired_store(lake: Lake) -> None:
     with pytest.raises(UsageError, match=r"Unknown folder '/Sales'\. A folder with this name is now at /Trade\. Did you mean"):
         lake.items(folder="/Sales")
     last = lake.status()["round"]
-    by_name = [[*lake.diff_lines(f"{DAY}06:00:00Z", last, folder=name)] for name in ("/Sales", "/Trade")]
+    by_name = [[*in_scope(lake, diff_records, f"{DAY}06:00:00Z", last, folder=name)] for name in ("/Sales", "/Trade")]
     assert by_name[0] == by_name[1] and {record["store"] for record in by_name[0] if record["what"] == "tree"} == {"PFS2", "PFS3"}
     lake.folder_rename("PFS2", "/Trade", "Sales", at=f"{DAY}06:35:00Z")
     lake.run(f"{DAY}06:50:00Z")
 
 
 def test_metrics_exclude_retired_store(lake: Lake) -> None:
-    metrics = {name: value for name, labels, value in gauge_values(lake.answers()) if labels == {"org": "main"}}
+    metrics = {name: value for name, labels, value in gauge_values(open_reader(lake._context)) if labels == {"org": "main"}}
     assert metrics["replicas"] == lake.replicas().count() == 3  # the hierarchy at two stores, and /Sales
-    later = lake.answers()
+    later = open_reader(lake._context)
     later.at["main"] = later.at["main"].replace(day=6, hour=12)
     old = {name: value for name, labels, value in gauge_values(later) if labels == {"org": "main"}}["old_beliefs"]
     assert old == 2  # one for each active store, about the other
@@ -105,27 +109,30 @@ def test_replica_move_does_not_wait_for_retired_store(lake: Lake) -> None:
     seen = {(record["store"], record["path"]): record["replicas"] for record in lake.lines("folders")}
     assert seen["PFS3", "/Sales"] == {"PFS3": "active"}
     lake.run("2026-01-06T06:00:00Z")  # the nightly maintenance has erased the replica at PFS2
-    assert [*lake.why_lines()] == []
-    causes = {record["store"]: record["cause"] for record in lake.why_lines("sold", folder="/Sales")}
+    assert [*in_scope(lake, why_records)] == []
+    causes = {record["store"]: record["cause"] for record in in_scope(lake, why_records, "sold", folder="/Sales")}
     assert causes == {"PFS2": "no_replica", "PFS3": "here"}
-    [explanation] = [record["says"] for record in lake.why_lines("sold", folder="/Sales", store="PFS1")]
+    [explanation] = [record["says"] for record in in_scope(lake, why_records, "sold", folder="/Sales", store="PFS1")]
     assert explanation.endswith(" PFS1 is retired. To reactivate it, run `pfspark store set PFS1 --not-retired`.")
 
 
 def test_query_before_organization_existed_raises(lake: Lake) -> None:
     lake.organization("later", "modern", start=f"{DAY}00:00:00Z")
-    for query in (lambda: lake.report(1, org="later"), lambda: lake.why_lines("A:1", folder="1-1", as_of=1, org="later")):
+    for query in (
+        lambda: lake.report(1, org="later"),
+        lambda: in_scope(lake, why_records, "A:1", folder="1-1", as_of=1, org="later"),
+    ):
         with pytest.raises(LakeError, match="Organization 'later' did not exist at round 1"):
             query()
 
 
 @pytest.mark.data_loss
 def test_retiring_store_with_replicas_warns(lake: Lake, capsys: pytest.CaptureFixture[str]) -> None:
-    assert lake.needed("PFS1", org="main") is None
-    assert cli.run(("store", "set", "PFS3", "--retired", "--org", "main", "--lake", lake.where)) == 0
+    assert retirement_blocker(lake._context, "PFS1", org="main") is None
+    assert cli.run(("store", "set", "PFS3", "--retired", "--org", "main", "--lake", lake._context.where)) == 0
     assert "PFS3 was retired although it has 1 replica and 0 edits waiting" in capsys.readouterr().err
     with pytest.raises(RefusedError, match=r"Cannot drain PFS3: it is retired with 1 replica\..*store set PFS3 --not-retired"):
         lake.drain("PFS3", org="main")
     assert lake.drain("PFS1", org="main")["replicas"] == 0
-    assert cli.run(("referrals", "--store", "PFS1", "--org", "main", "--lake", lake.where)) == 0
+    assert cli.run(("referrals", "--store", "PFS1", "--org", "main", "--lake", lake._context.where)) == 0
     assert capsys.readouterr().err == "no folders at PFS1\n"

@@ -96,7 +96,13 @@ def test_sinks_continue_an_older_stream_and_follow_a_renamed_folder(lake, spark,
     context, batch = lake._context, row(spark, "a")
     lake.submit(batch, "PFS1", "/Sales", batch_id="stream:orders:0")
     digest = bulk.stage(context, batch, "PFS1", "/Sales", org=None, at=None).digest
-    record = {"org": lake.organizations[0], "app_id": "orders", "number": 0, "batch_id": "stream:orders:0", "digest": digest}
+    record = {
+        "org": lake._context.organizations[0],
+        "app_id": "orders",
+        "number": 0,
+        "batch_id": "stream:orders:0",
+        "digest": digest,
+    }
     add_tables(context.tables, ["micro_batches"])
     context.tables.writer.append("micro_batches", rows_of("micro_batches", [record]))
     lake.folder_create("PFS1", "/New", ["PFS1"])
@@ -176,7 +182,7 @@ def test_restored_lake_reports_missing_micro_batches_until_they_are_replayed(lak
     sink(batch(), 7)
     lake.backup(tmp_path / "backup", verify=False)
     sink(batch("a"), 8)
-    shutil.copytree(f"{lake.where}/edits", tmp_path / "backup" / "edits", dirs_exist_ok=True)
+    shutil.copytree(f"{lake._context.where}/edits", tmp_path / "backup" / "edits", dirs_exist_ok=True)
     with Lake.open(tmp_path / "backup", spark) as restored:
         sink = restored.sink("PFS1", "/Sales", app_id="orders")
         with pytest.raises(RefusedError, match=r"lacks micro-batches 9 to 10 of app_id 'orders'.*files numbered 9 and higher"):

@@ -15,10 +15,13 @@ from pyspark.sql import DataFrame, SparkSession
 
 from pfspark.errors import ScenarioError, UsageError
 from pfspark.lake import Lake
+from pfspark.lake.reading.snapshots import open_reader
+from pfspark.lake.whatif import editing_stores, whatif_records
 from pfspark.model.constants import HIERARCHY
 from pfspark.model.output_schemas import RECORD_SCHEMAS
 from pfspark.sim import whatif
 from pfspark.storage.rounds.ledger import HISTORY_TABLES, LEDGER
+from tests.support.lakes import in_scope
 from tests.support.output_validation import assert_declared
 
 pytestmark = pytest.mark.integration
@@ -68,7 +71,7 @@ def test_simulation_matches_real_run(
 ) -> None:
     """The baseline matches the real run row by row, and a variant matches a run in which its steps are real edits."""
     with Lake.open(gap_lake_path, spark) as lake:  # changes that no round has read yet
-        now = lake.answers().at["main"]
+        now = open_reader(lake._context).at["main"]
         lake.store("PFS3", "Paris")
         lake.post("PFS1", "/Sales", b"waits", name="waits", at=now + timedelta(minutes=10))
     copy = shutil.copytree(gap_lake_path, gap_lake_path.parent / "twin")
@@ -80,7 +83,7 @@ def test_simulation_matches_real_run(
     }
     with Lake.open(gap_lake_path, spark) as lake:
         before = {name: lake._context.tables.log.version(name) for name in (*HISTORY_TABLES, LEDGER, "edits")}
-        as_is, with_steps = lake.whatif_lines(steps, until=span)
+        as_is, with_steps = in_scope(lake, whatif_records, steps, until=span)
         assert {name: lake._context.tables.log.version(name) for name in before} == before
         [history] = histories
         assert as_is["at"] == format_time(now)
@@ -182,16 +185,16 @@ def test_invalid_steps_are_rejected(gap_lake_path: Path, spark: SparkSession) ->
         }
         for text, step in wrong.items():
             with pytest.raises(ScenarioError, match=text):
-                [*lake.whatif_lines({"steps": [step]}, until=SPAN)]
+                [*in_scope(lake, whatif_records, {"steps": [step]}, until=SPAN)]
         for since in ("90d", "3h"):
             with pytest.raises(
                 ScenarioError, match=r"faults 1: since: The fault starts after the simulation ends at .*\. Remove it"
             ):
-                [*lake.whatif_lines({"faults": [{"since": since, "lost": 1}]}, until=SPAN)]
+                [*in_scope(lake, whatif_records, {"faults": [{"since": since, "lost": 1}]}, until=SPAN)]
         with pytest.raises(ScenarioError, match="Unknown key 'stores'"):
-            [*lake.whatif_lines({"stores": {}}, until=SPAN)]
+            [*in_scope(lake, whatif_records, {"stores": {}}, until=SPAN)]
         with pytest.raises(UsageError, match="or a time after the last round"):
-            [*lake.whatif_lines(until="2026-01-01T00:00:00Z")]
+            [*in_scope(lake, whatif_records, until="2026-01-01T00:00:00Z")]
 
 
 @pytest.mark.data_loss
@@ -203,7 +206,7 @@ def test_drain_reports_changes_that_only_the_store_has(gap_lake_path: Path, spar
         assert record["lost_now"] == [{"folder": "/Sales", "numbers": "PFS2:1"}] and record["needs_another"] == []
         assert [each["folder"] for each in record["released"]] == ["/Sales"] and record["replicas"] == 1
         assert record["empty"] == record["released"][0]["at"]
-        assert lake.listers(folders=["Sales", "/Other"]) == {"/Sales": "PFS1"}
+        assert in_scope(lake, editing_stores, folders=["Sales", "/Other"]) == {"/Sales": "PFS1"}
         first = min(row["round"] for row in lake.rounds(org="main").collect())
         assert lake.drain("PFS2", until=timedelta(minutes=1), as_of=first)["lost_now"] == []  # it had posted nothing yet
         with pytest.raises(UsageError, match="Unknown store 'PFS8'"):

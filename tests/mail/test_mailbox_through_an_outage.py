@@ -50,7 +50,7 @@ def test_imported_mail_replicates_unchanged_after_outage(spark: SparkSession, tm
             assert counts == {"posted": new_count, "known": len(half) - new_count, "unkept": 0}
             seen |= digests(half)
         # Paris is disconnected while both halves are sent, so neither site receives the other's half.
-        lake.run(f"{DAY}00:45:00Z", cut=["PFS3", "PFS4"])
+        lake.run(f"{DAY}00:45:00Z", disconnected=["PFS3", "PFS4"])
         applied = {row["store"]: row["applied"] for row in lake.state().where("folder = '/Mail'").collect()}
         assert applied["PFS1"] == applied["PFS2"] != applied["PFS3"] and applied["PFS4"] == ""
         for store, note in notes.items():

@@ -133,7 +133,7 @@ def test_rows_with_invalid_round_number_are_detected(
 @pytest.mark.exhaustive
 def test_rows_of_round_in_progress_are_not_a_mismatch(copy_one_round_lake: LakeCopier, spark: SparkSession) -> None:
     """A concurrent writer commits its ledger row last. No writer can have started a round after that one."""
-    with Lake.open(copy_one_round_lake("lake"), spark) as lake, Lake.open(lake.where, spark) as other:
+    with Lake.open(copy_one_round_lake("lake"), spark) as lake, Lake.open(lake._context.where, spark) as other:
         before = replace(lake._context.tables.snapshot(), reads_latest=True)
         lake.post("PFS1", "/Sales", b"second", at=f"{DAY}00:05:00Z")
         lake.round(f"{DAY}00:05:00Z")

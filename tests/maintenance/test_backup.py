@@ -59,9 +59,9 @@ def source(copy_busy_lake, spark):
 
 
 def test_backup_during_a_round_has_the_previous_round_and_the_pending_edits(source, reference_lake, spark, tmp_path, run):
-    before, target = rows_at(spark, source.where), tmp_path / "backups" / "lake"
+    before, target = rows_at(spark, source._context.where), tmp_path / "backups" / "lake"
     source._context.tables.hook = run_at(
-        ("before rounds", 2), lambda: Lake.open(source.where, spark).backup(target, verify=False)
+        ("before rounds", 2), lambda: Lake.open(source._context.where, spark).backup(target, verify=False)
     )
     number = source.round(NOW).round
     assert rows_at(spark, target) == before
@@ -71,11 +71,11 @@ def test_backup_during_a_round_has_the_previous_round_and_the_pending_edits(sour
         assert history_rows(restored, f"{DAY}00:10:00Z") == history_rows(reference_lake, f"{DAY}00:10:00Z")
 
     first = files(target)
-    record = json.loads(run("backup", str(target), "--lake", source.where, "--json"))
+    record = json.loads(run("backup", str(target), "--lake", source._context.where, "--json"))
     assert (record["round"], record["verified"]) == (number, True)
     assert first.items() <= files(target).items() and record["files"] == len(files(target)) - len(first) > 0
-    assert rows_at(spark, target) == rows_at(spark, source.where)
-    assert "(0 new files, 0 bytes, not verified)" in run("backup", str(target), "--lake", source.where, "--no-verify")
+    assert rows_at(spark, target) == rows_at(spark, source._context.where)
+    assert "(0 new files, 0 bytes, not verified)" in run("backup", str(target), "--lake", source._context.where, "--no-verify")
 
 
 @pytest.mark.parametrize("syncs_apart", only(15, among=[15, 5]))
@@ -84,7 +84,7 @@ def test_power_failure_during_a_backup_leaves_the_previous_or_the_new_one(syncs_
     previous = rows_at(spark, target)
     source.round(NOW)
     source.post("PFS1", "/Sales", b"pending", at=LATER)
-    new, disk, images = rows_at(spark, source.where), Disk(target), []
+    new, disk, images = rows_at(spark, source._context.where), Disk(target), []
     with disk.watching(lambda path: images.append(disk.image())):
         source.backup(target, verify=False)
     seen = []
@@ -103,7 +103,7 @@ def test_interrupted_first_backup_is_no_lake_and_can_be_continued(source, spark,
     with pytest.raises(LakeError, match="is not a lake"):
         Lake.open(tmp_path / "backup", spark)
     source.backup(tmp_path / "backup", verify=False)
-    assert rows_at(spark, tmp_path / "backup") == rows_at(spark, source.where)
+    assert rows_at(spark, tmp_path / "backup") == rows_at(spark, source._context.where)
 
 
 def test_backup_has_no_more_access_than_the_lake(source, tmp_path, monkeypatch):
@@ -153,7 +153,7 @@ def test_backup_never_replaces_data_that_the_lake_lacks(source, busy_lake_path, 
     with pytest.raises(RefusedError, match="neither empty nor a backup"):
         source.backup(tmp_path / "other", verify=False)
     with pytest.raises(UsageError, match="lies inside it"):
-        source.backup(f"{source.where}/backup")
+        source.backup(f"{source._context.where}/backup")
 
 
 def test_damage_is_neither_copied_nor_overlooked(source, spark, tmp_path):
@@ -180,7 +180,7 @@ def test_backup_drops_the_files_that_maintenance_removed(source, spark, tmp_path
     vacuum_local_history(source, "changes")
     source.backup(target, verify=False)
     assert len([*target.glob("changes/*.parquet")]) == 1
-    assert rows_at(spark, target) == rows_at(spark, source.where)
+    assert rows_at(spark, target) == rows_at(spark, source._context.where)
 
 
 @pytest.mark.exhaustive
@@ -246,12 +246,12 @@ def test_token_of_a_round_that_the_backup_lacks_is_rejected(source, spark, tmp_p
         changed = restored.items("PFS2", "/Sales", last_token(restored), since=shared)
         assert sorted(row["name"] for row in changed.collect()) == ["heard", "own"]
         assert restored.items("PFS2", "/Sales").count() == restored.items("PFS2", "/Sales", shared).count() + 2
-    run("state", "--as-of", lost, "--lake", restored.where, code=2, stderr="Empty the copy")
+    run("state", "--as-of", lost, "--lake", restored._context.where, code=2, stderr="Empty the copy")
 
 
 @pytest.mark.exhaustive
 def test_backup_by_spark_frees_the_files_of_purged_bodies(source, spark, tmp_path):
-    target = Tables(spark, shutil.copytree(source.where, tmp_path / "backup"))
+    target = Tables(spark, shutil.copytree(source._context.where, tmp_path / "backup"))
     target.settings.update("content", {"delta.deletedFileRetentionDuration": "interval 0 hours"})
     digest = hashlib.sha256(b"missed").hexdigest()
     source._context.tables.writer.delete("content", f"hash = '{digest}'")

@@ -14,6 +14,7 @@ from pyspark.sql import functions as F
 
 from pfspark.errors import LakeError
 from pfspark.lake import Lake
+from pfspark.lake.maintenance import plan_repairs
 from pfspark.maintenance import compaction, retention
 from pfspark.maintenance.rounds import run_maintenance_round
 from pfspark.replication.runner import Runner
@@ -24,6 +25,7 @@ from pfspark.storage.backends.spark import writer as spark_writer
 from pfspark.storage.delta import delta_rs, table_creation
 from pfspark.storage.rounds.ledger import HISTORY_TABLES, LEDGER
 from pfspark.storage.tables import Tables
+from tests.support.arrow_tables import arrow_state, new_rows
 from tests.support.golden_lakes import golden_lake
 from tests.support.lakes import (
     DAY,
@@ -33,6 +35,7 @@ from tests.support.lakes import (
     crash_at,
     failed_checks,
     history_rows,
+    in_scope,
     stored_state,
     vacuum_history,
     vacuum_local_history,
@@ -54,7 +57,7 @@ def has_uncommitted_rewrite(lake: Lake) -> bool:
 
 
 def pending_edit_ids(root: Path, spark: SparkSession) -> set[str]:
-    return set(Runner(Tables.open(spark, root)).head().state.tables["edits"]["edit_id"].to_pylist())
+    return set(arrow_state(Runner(Tables.open(spark, root)).head().state)["edits"]["edit_id"].to_pylist())
 
 
 def test_pending_edits_outlive_table_history(copy_new_lake: LakeCopier, spark: SparkSession) -> None:
@@ -63,11 +66,11 @@ def test_pending_edits_outlive_table_history(copy_new_lake: LakeCopier, spark: S
     lake = Lake.open(root, spark)
     waiting = pending_edit_ids(root, spark)
     head = lake._context.runner.head
-    assert set(head().state.tables["edits"]["edit_id"].to_pylist()) == waiting
+    assert set(arrow_state(head().state)["edits"]["edit_id"].to_pylist()) == waiting
     lake.post("PFS1", "/Sales", b"late", name="late", at=f"{DAY}00:00:00Z", edit_id="late")
     vacuum_history(spark, lake, "edits")
     assert pending_edit_ids(root, spark) == waiting | {"late"}
-    assert set(head().state.tables["edits"]["edit_id"].to_pylist()) == waiting | {"late"}  # a runner that stayed open
+    assert set(arrow_state(head().state)["edits"]["edit_id"].to_pylist()) == waiting | {"late"}  # a runner that stayed open
 
 
 @pytest.mark.exhaustive
@@ -98,12 +101,12 @@ def test_rolled_back_ledger_is_rejected(idle_lake_path: Path, spark: SparkSessio
         spark.sql(f"RESTORE TABLE {ledger} TO VERSION AS OF {last - 2}")
     with Lake.open(idle_lake_path, spark) as lake:
         lake.post("PFS1", "/Sales", b"more", name="more")
-        for operation in (lambda: lake.run(until_quiet=True), lake.maintain, lake.remedies):
+        for operation in (lambda: lake.run(until_quiet=True), lake.maintain, lambda: in_scope(lake, plan_repairs)):
             with pytest.raises(LakeError, match=r"ends with round .* an external writer rolled it back"):
                 operation()
         spark.sql(f"RESTORE TABLE {ledger} TO VERSION AS OF {last}")
     with Lake.open(idle_lake_path, spark) as lake:
-        assert lake.remedies() == []
+        assert in_scope(lake, plan_repairs) == []
         assert lake.run(until_quiet=True) and lake.items().where("name = 'more'").count() == 2
 
 
@@ -123,7 +126,7 @@ def test_compaction_commits_are_not_read_as_user_changes(copy_new_lake: LakeCopi
         assert tables.log.version("edits") > original["edits"], "its files were compacted"
         assert after.cursors["edits"] == after.versions["edits"]
         assert after.versions["stores"] == before["stores"] + 2 < tables.log.version("stores")  # the third store was added since
-        assert "PFS3" in lake.round(f"{DAY}00:05:00Z").made["replicas"]["store"].to_pylist()
+        assert "PFS3" in new_rows(lake.round(f"{DAY}00:05:00Z"))["replicas"]["store"].to_pylist()
         minutes = (f"{DAY}00:{minute:02}:00Z" for minute in range(6, 60))
         while lake.round(next(minutes)).turns:
             pass  # the new store receives its folders
@@ -314,7 +317,7 @@ def test_deleted_bodies_are_kept_for_folder_retention_and_recovered_by_a_restore
         for folder in folders:
             lake.delete("PFS1", folder, "gone", at=f"{DAY}01:00:00Z")
         lake.round(f"{DAY}01:00:00Z")
-        spark.sql(f"UPDATE delta.`{lake.where}/content` SET at = at - INTERVAL 2 DAYS")  # as if written long ago
+        spark.sql(f"UPDATE delta.`{lake._context.where}/content` SET at = at - INTERVAL 2 DAYS")  # as if written long ago
         for now, remaining in ((f"{DAY}04:00:00Z", {"/Long", "/Default"}), ("2026-02-01T00:00:00Z", {"/Long"})):
             assert lake.maintain(now)["content"] == 1
             assert {bytes(row["body"]).decode() for row in lake.table("content").collect()} == remaining

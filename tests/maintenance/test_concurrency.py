@@ -120,7 +120,11 @@ def test_continuous_run_lets_maintenance_take_the_lock(spark, tmp_path):
         if is_maintained.is_set() and result.counts.get("changes"):
             raise InterruptedError
 
-    with Lake.create(tmp_path / "lake", spark) as lake, Lake.open(lake.where, spark) as service, ThreadPoolExecutor() as threads:
+    with (
+        Lake.create(tmp_path / "lake", spark) as lake,
+        Lake.open(lake._context.where, spark) as service,
+        ThreadPoolExecutor() as threads,
+    ):
         lake.organization(profile="modern")
         lake.store("PFS1", "Redmond")
         running = threads.submit(service.run, progress=after_round, on_idle=lambda _: is_idle.set())

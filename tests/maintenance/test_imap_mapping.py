@@ -103,7 +103,7 @@ def mapped(plain):
 
 @pytest.fixture
 def table(mapped):
-    return Path(mapped.where) / IMAP_MAPPING
+    return Path(mapped._context.where) / IMAP_MAPPING
 
 
 def check_queries(lake):
@@ -130,16 +130,16 @@ def test_queries_return_all_or_current_rows(plain):
 def test_concurrent_first_syncs_create_one_table(plain, spark):
     rows = [row("mailbox", str(number)) for number in range(4)]
     with ThreadPoolExecutor(4) as threads:
-        list(threads.map(lambda each: append(Lake.open(plain.where, spark), each), rows))
-    log = Log(Path(plain.where) / IMAP_MAPPING)
-    assert (stored(plain.where, spark), log.latest) == (ids(rows), 4)
+        list(threads.map(lambda each: append(Lake.open(plain._context.where, spark), each), rows))
+    log = Log(Path(plain._context.where) / IMAP_MAPPING)
+    assert (stored(plain._context.where, spark), log.latest) == (ids(rows), 4)
 
 
 @pytest.mark.data_loss
 def test_other_table_of_that_name_is_left_alone(plain, spark, tmp_path):
-    shutil.copytree(Path(plain.where) / "stores", Path(plain.where) / IMAP_MAPPING)
+    shutil.copytree(Path(plain._context.where) / "stores", Path(plain._context.where) / IMAP_MAPPING)
     plain.backup(tmp_path / "backup", verify=False)
-    assert stored(plain.where, spark) == [] and not (tmp_path / "backup" / IMAP_MAPPING).exists()
+    assert stored(plain._context.where, spark) == [] and not (tmp_path / "backup" / IMAP_MAPPING).exists()
     with pytest.raises(LakeError, match="does not belong to the lake"):
         append(plain, *KEPT)
 
@@ -148,7 +148,7 @@ def test_other_table_of_that_name_is_left_alone(plain, spark, tmp_path):
 def test_torn_commit_is_set_aside_even_while_rounds_run(mapped, table, spark):
     (table / commit_name(3)).write_bytes(b"")
     with mapped._context.tables.writing():
-        assert stored(mapped.where, spark) == ids(ALL)
+        assert stored(mapped._context.where, spark) == ids(ALL)
     assert [path.name for path in table.parent.glob("_damaged/*/*")] == [Path(commit_name(3)).name]
 
 
@@ -158,13 +158,13 @@ def test_maintenance_keeps_current_rows_and_those_of_a_concurrent_sync(mapped, t
 
     def delete_after_a_sync(writer, name, *args, **options):
         if name == IMAP_MAPPING:
-            append(Lake.open(mapped.where, spark), *concurrent)
+            append(Lake.open(mapped._context.where, spark), *concurrent)
         return delete(writer, name, *args, **options)
 
     monkeypatch.setattr(SparkWriter, "delete_matching", delete_after_a_sync)
     retain_like_an_earlier_release(mapped)
     assert mapped.maintain(f"{DAY}00:05:00Z")[IMAP_MAPPING] == len(HIDDEN) + len(UNUSED)
-    assert stored(mapped.where, spark) == ids([*KEPT, *concurrent])
+    assert stored(mapped._context.where, spark) == ids([*KEPT, *concurrent])
     log = Log(table)
     operations = [log.commit(each).info["operation"] for each in range(4, log.latest + 1)]
     assert operations == ["SET TBLPROPERTIES", "WRITE", "MERGE", "OPTIMIZE"]
@@ -230,7 +230,7 @@ def test_repair_returns_to_an_intact_version_and_backups_follow(durable, mapped,
         with pytest.raises(DamageError, match=IMAP_MAPPING):
             mapped.backup(target, verify=False)
     assert repair(mapped, unreadable=True) == ["discard mapping"]
-    assert stored(mapped.where, spark) == ids(remaining)
+    assert stored(mapped._context.where, spark) == ids(remaining)
     mapped.backup(other := Path(shutil.copytree(target, tmp_path / "other")), verify=False)
     assert stored(other, spark) == ids(remaining)
     for each in KEPT:  # reuses the discarded versions
@@ -245,7 +245,7 @@ def test_audit_command_repairs_damage_that_rounds_ignore(durable, mapped, table,
     DAMAGE[kind][0](table)
     mapped.round(f"{DAY}00:15:00Z")
     mapped.close()
-    output = run("audit", "--repair", "--json", "--lake", mapped.where, stderr="Audited round")
+    output = run("audit", "--repair", "--json", "--lake", mapped._context.where, stderr="Audited round")
     records = [*map(json.loads, output.splitlines())]
     assert json.loads(records[0]["sample"])["table"] == IMAP_MAPPING
     assert [each["what"] for each in records if each["kind"] == "remedy"] == ["discard mapping"]
@@ -276,7 +276,7 @@ def test_restore_of_a_store_leaves_the_table(mapped, table, spark):
     number = mapped._context.tables.snapshot().row.round
     mapped.round(f"{DAY}00:15:00Z")
     mapped.restore("PFS1", number, now=f"{DAY}00:20:00Z")
-    assert (Log(table).latest, stored(mapped.where, spark)) == (2, ids(ALL))
+    assert (Log(table).latest, stored(mapped._context.where, spark)) == (2, ids(ALL))
 
 
 def check_catalog_lake(spark, directory):

@@ -9,8 +9,9 @@ import pytest
 
 from pfspark.errors import LakeError
 from pfspark.lake import Lake
+from pfspark.lake.maintenance import apply_repairs, plan_repairs
 from pfspark.spark.data.conversion import rows_of
-from tests.support.lakes import DAY
+from tests.support.lakes import DAY, in_scope
 
 pytestmark = pytest.mark.integration
 
@@ -43,23 +44,23 @@ def test_external_modifications_are_detected_and_undone(lake: Lake, tmp_path: Pa
     *_, before = lake.audit()
     bodies = {row["hash"]: bytes(row["body"]) for row in lake.table("content").collect()}
     add_false_peer_report(lake)
-    lake._context.tables.spark.sql(f"UPDATE delta.`{lake.where}/content` SET body = X'00' WHERE size = 5")
+    lake._context.tables.spark.sql(f"UPDATE delta.`{lake._context.where}/content` SET body = X'00' WHERE size = 5")
     malformed = {"hash": "x') OR ('1'='1", "body": b"?", "size": 1, "at": datetime(2026, 1, 5, tzinfo=UTC)}
     lake._context.tables.writer.append("content", rows_of("content", [malformed]))
     with pytest.raises(LakeError, match="The body of PFS1:1 does not match its hash"):
         lake.export_mail("PFS1", "/Sales", tmp_path / "out.mbox")
     assert not (tmp_path / "out.mbox").exists()
-    lake._context.tables.spark.sql(f"DELETE FROM delta.`{lake.where}/messages` WHERE type = '0x4'")
+    lake._context.tables.spark.sql(f"DELETE FROM delta.`{lake._context.where}/messages` WHERE type = '0x4'")
     *checks, after = lake.audit()
     assert {each["id"] for each in checks if each.get("rows")} == {"facts", "bodies", "I4", "I8", "I13", "I17"}
     changed = {name for name, table in after["tables"].items() if table != before["tables"][name]}
     assert changed == {"content", "messages", "state"}  # the digest covers only a body's hash; the body has its own check
-    remedies = lake.remedies()
+    remedies = in_scope(lake, plan_repairs)
     assert {(remedy.what, remedy.target) for remedy in remedies if remedy.what == "take back"} == {
         ("take back", "state"), ("take back", "messages"),
     }  # fmt: skip
     assert {remedy.what for remedy in remedies} == {"take back", "set aside"}
-    lake.mend(remedies)
+    in_scope(lake, apply_repairs, remedies)
     assert {row["hash"]: bytes(row["body"]) for row in lake.table("content").collect()} == bodies
     *checks, repaired = lake.audit()
     assert not any(each.get("rows") for each in checks)
@@ -76,10 +77,10 @@ def test_false_report_after_later_rounds_starts_new_incarnations(lake: Lake) -> 
     lake.round(f"{DAY}02:00:00Z")
     lake.close()
     assert failed_checks(lake) == {"facts", "I4", "I8"}
-    remedies = lake.remedies()
+    remedies = in_scope(lake, plan_repairs)
     assert {(remedy.what, remedy.target) for remedy in remedies} == {("new life", "PFS1"), ("new life", "PFS2")}
     assert "pfspark restore --store PFS2 --to" in remedies[-1].command
-    lake.mend(remedies)
+    in_scope(lake, apply_repairs, remedies)
     lake.run(until_quiet=True)
     assert failed_checks(lake) == {"facts"}  # the false report is obsolete, but its row remains
     lake.maintain()
@@ -89,6 +90,6 @@ def test_false_report_after_later_rounds_starts_new_incarnations(lake: Lake) -> 
 
 def test_altered_ledger_is_detected(lake: Lake) -> None:
     """There is no repair: every ledger row is needed, and none can be derived from another."""
-    lake._context.tables.spark.sql(f"UPDATE delta.`{lake.where}/rounds` SET writer = 'somebody' WHERE round = 3")
+    lake._context.tables.spark.sql(f"UPDATE delta.`{lake._context.where}/rounds` SET writer = 'somebody' WHERE round = 3")
     assert failed_checks(lake) == {"ledger"}
-    assert lake.remedies() == []
+    assert in_scope(lake, plan_repairs) == []

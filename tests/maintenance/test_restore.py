@@ -11,7 +11,9 @@ from pyspark.sql import SparkSession
 
 from pfspark.errors import RefusedError
 from pfspark.lake import Lake
+from pfspark.lake.maintenance import plan_repairs
 from pfspark.model.schemas import TABLES
+from tests.support.arrow_tables import arrow_state
 from tests.support.lakes import (
     CommitPoint,
     LakeCopier,
@@ -20,6 +22,7 @@ from tests.support.lakes import (
     assert_state_is_consistent,
     crash_at,
     failed_checks,
+    in_scope,
     run_at,
     stored_state,
 )
@@ -100,7 +103,7 @@ def test_resubmitted_edits_keep_their_bases_and_names(org: Organization) -> Stor
     rows = org.lake._context.tables.spark.sql("SELECT 'upsert' AS action, 'mine' AS name, 'upserted' AS body")
     org.submit(rows, "PFS1", "/Sales", at=at("01:15"))
     yield "01:35"
-    org.restore("PFS1", BACKUP, now=at("02:00"), again=True)
+    org.restore("PFS1", BACKUP, now=at("02:00"), resubmit_lost=True)
     yield "04:00"
     bodies = {"first": b"two", "mine": b"upserted", "yours": b"yours"}
     assert items(org) == [(store, "/Sales", *item) for store in ("PFS1", "PFS2") for item in bodies.items()]
@@ -114,7 +117,7 @@ def test_restore(org: Organization) -> Story:
     assert applied(org) == {"PFS1": "PFS1:1-3", "PFS2": "PFS1:1,PFS2:1"}
     [loss] = org.losses("PFS1", BACKUP)
     assert (loss["folder"], loss["numbers"], loss["changes"]) == ("/Sales", "PFS1:2-3", 2)
-    result = org.restore("PFS1", BACKUP, now=at("02:00"), again=True)
+    result = org.restore("PFS1", BACKUP, now=at("02:00"), resubmit_lost=True)
     assert applied(org)["PFS1"] == "PFS1:1"
     assert applied(org, result.round - 1)["PFS1"] == "PFS1:1-3"  # history is not rewound
     yield "04:00"
@@ -154,7 +157,7 @@ def test_resubmission_distinguishes_folder_and_item_with_same_id(org: Organizati
     for folder, name in names.items():
         org.modify("PFS1", folder, name, f"{name}, better".encode(), at=at("01:05"))
     yield "01:05"
-    org.restore("PFS1", BACKUP, now=at("02:00"), again=True)
+    org.restore("PFS1", BACKUP, now=at("02:00"), resubmit_lost=True)
     yield "04:00"
     assert items(org) == [(store, path, name, f"{name}, better".encode()) for store in both for path, name in names.items()]
     assert org.table("receipts").where("edit_id is not null and outcome = 'refused'").collect() == []
@@ -164,7 +167,7 @@ def test_resubmission_distinguishes_folder_and_item_with_same_id(org: Organizati
 @side_by_side
 def test_import_recognizes_mail_in_resubmitted_folder(org: Organization) -> Story:
     """The folder has a new ID and a new creating edit, and still contains the imported mail."""
-    mbox = Path(org.lake.where).with_name("box")
+    mbox = Path(org.lake._context.where).with_name("box")
     mbox.write_bytes(b"From a@example.com Mon Jan  5 08:00:00 2026\nSubject: one\n\nhello\n\n")
     yield "00:30"
     org.folder_create("PFS1", "/Box", at=at("01:00"))
@@ -173,7 +176,7 @@ def test_import_recognizes_mail_in_resubmitted_folder(org: Organization) -> Stor
     yield "01:05"
     for restored, ingested in (("01:06", "01:10"), ("01:11", "01:15")):
         assert [loss["folder"] for loss in org.losses("PFS1", BACKUP)] == ["/Box", "1-1"]
-        org.restore("PFS1", BACKUP, now=at(restored), again=True)
+        org.restore("PFS1", BACKUP, now=at(restored), resubmit_lost=True)
         yield ingested
         assert org.import_mail(mbox, "PFS1", "/Box") == {"posted": 0, "known": 1, "unkept": 0}
     assert org.items("PFS1", "/Box").count() == 1
@@ -193,9 +196,9 @@ def test_restore_refuses_losses_beyond_preview(org: Organization) -> Story:
     with pytest.raises(
         RefusedError, match=r"PFS1 would also lose PFS1:4 in /Sales, which the preview did not include\. Nothing was changed"
     ):
-        org.restore("PFS1", BACKUP, now=at("02:00"), agreed=agreed)
+        org.restore("PFS1", BACKUP, now=at("02:00"), accepted_losses=agreed)
     assert applied(org)["PFS1"] == "PFS1:1-4"
-    org.restore("PFS1", BACKUP, now=at("02:00"), agreed=org.losses("PFS1", BACKUP))
+    org.restore("PFS1", BACKUP, now=at("02:00"), accepted_losses=org.losses("PFS1", BACKUP))
     assert applied(org)["PFS1"] == "PFS1:1" and last_round(org) > number
 
 
@@ -225,10 +228,10 @@ def test_restore_is_refused_until_dependent_edit_is_ingested(org: Organization, 
         RefusedError,
         match=r"pending at PFS1, which did not have PFS1:.* at the restore point and would reject it\. Nothing was changed",
     ):
-        org.restore("PFS1", BACKUP, now=at("02:00"), again=True)
+        org.restore("PFS1", BACKUP, now=at("02:00"), resubmit_lost=True)
     assert "restored" not in {record["what"] for record in org.lines("rounds")}
     yield "01:35"
-    org.restore("PFS1", BACKUP, now=at("02:00"), again=True)
+    org.restore("PFS1", BACKUP, now=at("02:00"), resubmit_lost=True)
     yield "05:00"
     assert org.status()["edits"] == 0
     assert org.table("receipts").where("outcome = 'refused'").collect() == []
@@ -248,10 +251,10 @@ def test_change_in_flight_to_future_replica_is_not_resubmitted(org: Organization
     with pytest.raises(
         RefusedError, match=r"PFS1:1 of /New is in flight to PFS2.*\(2026-01-05T01:25:00Z\)\. Nothing was changed"
     ):
-        org.restore("PFS1", to, now=at("01:30"), again=True)
+        org.restore("PFS1", to, now=at("01:30"), resubmit_lost=True)
     yield "01:30"
     assert org.losses("PFS1", to) == []
-    org.restore("PFS1", to, now=at("02:00"), again=True)
+    org.restore("PFS1", to, now=at("02:00"), resubmit_lost=True)
     yield "05:00"
     assert items(org) == [(store, "/New", "one", b"one") for store in ("PFS1", "PFS2")]
 
@@ -277,7 +280,7 @@ def test_interrupted_restore_loses_nothing(org: Organization, point: CommitPoint
     org.reopen(hook=crash_at(point))
     try:
         with without_shortcuts(), pytest.raises(SimulatedCrash):
-            org.restore("PFS1", BACKUP, now=at("01:10" if round_between else "02:00"), again=True)
+            org.restore("PFS1", BACKUP, now=at("01:10" if round_between else "02:00"), resubmit_lost=True)
     finally:
         org.reopen()
     is_committed = applied(org)["PFS1"] == "PFS1:1"
@@ -289,7 +292,7 @@ def test_interrupted_restore_loses_nothing(org: Organization, point: CommitPoint
             assert org.status()["at"] == {org.name: at("01:10")}
             assert applied(org)["PFS1"] == "PFS1:1-3"
         with without_shortcuts():
-            org.restore("PFS1", BACKUP, now=at("02:00"), again=True)
+            org.restore("PFS1", BACKUP, now=at("02:00"), resubmit_lost=True)
     yield "04:00"
     assert applied(org) == at_both("PFS1:1,PFS1~2:1-2,PFS2:1")
     receipts = org.table("receipts").where("edit_id LIKE 'again:%'").collect()
@@ -308,13 +311,13 @@ def test_repeated_restore_ignores_receipts_undone_by_first(org: Organization) ->
     for to, expected in ((first, "PFS1:1"), (first, "PFS1:1"), (first - 1, "PFS1:1-3,PFS2:1")):
         org.restore("PFS1", to, now=at("04:05"))
         assert applied(org)["PFS1"] == expected
-        cached, rebuilt = org.lake._context.state().tables, stored_state(org.lake, from_history=True)
+        cached, rebuilt = arrow_state(org.lake._context.state()), stored_state(org.lake, from_history=True)
         assert_same_state(cached, rebuilt)
         assert sorted(map(repr, cached["peer_incarnations"].to_pylist())) == sorted(
             map(repr, rebuilt["peer_incarnations"].to_pylist())
         )
         assert_audit_passes(org.lake)
-    assert org.lake.remedies() == []
+    assert in_scope(org.lake, plan_repairs) == []
     yield "05:10"
     assert_state_is_consistent(org.lake)
     assert applied(org) == at_both("PFS1:1-3,PFS2:1")
@@ -366,13 +369,13 @@ def test_maintenance_changes_no_query_result(copy_busy_lake: LakeCopier, referen
         lake.post("PFS2", "/Sales", b"later", name="later", at=at("01:15"))
         lake.run(at("01:30"))
         assert applied(lake) == at_both("PFS1:1-3,PFS2:1-7")
-        assert {number: replication_results(Lake.open(lake.where, spark), number) for number in past} == past
+        assert {number: replication_results(Lake.open(lake._context.where, spark), number) for number in past} == past
         assert failed_checks(lake) == set()
 
 
 def maintain_between_and_during_rounds(lake: Lake, reference: Lake, spark: SparkSession) -> dict[int, Results]:
     """Run OPTIMIZE, VACUUM and time travel between and during rounds, and `maintain` between two. Return each round's results."""
-    other, past = Lake.open(lake.where, spark), {}
+    other, past = Lake.open(lake._context.where, spark), {}
 
     def optimize(*names: str) -> None:
         for name in names:
@@ -422,7 +425,7 @@ def remove_rows_and_bodies(lake: Lake, spark: SparkSession) -> None:
     """Maintain the lake within and after the two weeks for which the bodies of deleted items are kept."""
     *_, previous, _ = (record["round"] for record in lake.lines("rounds"))
     before = {as_of: query_results(lake, "state gaps items folders", as_of) for as_of in (None, previous, 6)}
-    spark.sql(f"UPDATE delta.`{lake.where}/content` SET at = at - INTERVAL 2 DAYS")  # as if written long ago
+    spark.sql(f"UPDATE delta.`{lake._context.where}/content` SET at = at - INTERVAL 2 DAYS")  # as if written long ago
     removed = lake.maintain(at("05:00"))
     assert removed["state"] > 0 and "content" not in removed
     assert lake._context.tables.reader.read_raw("state").where("round = 2").count() == 0
@@ -433,4 +436,4 @@ def remove_rows_and_bodies(lake: Lake, spark: SparkSession) -> None:
     assert {as_of: query_results(lake, "state gaps items folders", as_of) for as_of in before} == before
     assert_state_is_consistent(lake)
     kinds = "state items replicas folders stores messages rounds"
-    assert query_results(Lake.open(lake.where, spark), kinds) == query_results(lake, kinds)
+    assert query_results(Lake.open(lake._context.where, spark), kinds) == query_results(lake, kinds)

@@ -10,6 +10,8 @@ import pytest
 from pyspark.sql import SparkSession
 
 from pfspark.lake import Lake
+from pfspark.lake.configuration.organizations import update_options
+from pfspark.lake.maintenance import apply_repairs, plan_repairs
 from pfspark.maintenance.compaction import rewrite
 from pfspark.maintenance.rounds import run_maintenance_round
 from pfspark.maintenance.state_comparison import Disagreement, compare, disagreements
@@ -18,7 +20,7 @@ from pfspark.spark.data.conversion import schema_of
 from pfspark.spark.data.relation import Relation
 from pfspark.storage.rounds.ledger import FORMAT
 from tests.support.golden_lakes import golden_lake
-from tests.support.lakes import DAY, failed_checks
+from tests.support.lakes import DAY, failed_checks, in_scope
 
 pytestmark = pytest.mark.integration
 
@@ -64,7 +66,7 @@ def test_pending_directory_changes_and_edits_are_not_reported(spark: SparkSessio
         lake.store("PFS3", "Redmond")
         lake.post("PFS1", "/Sales", b"later", at=f"{DAY}09:00:00Z")
         for policy in ("object", "property"):
-            lake.set_options({"hierarchy_merge": policy})
+            update_options(lake._context, {"hierarchy_merge": policy})
             assert disagreements(lake._context.tables.snapshot(), lake._context.runner.materializer) == []
 
 
@@ -75,8 +77,8 @@ def test_wrong_state_table_with_valid_digest_is_rebuilt(spark: SparkSession, tmp
         run_maintenance_round(lake._context.runner, lambda head: (None, rewrite(head.snapshot, head.state.evaluator, emptied)))
         [finding] = (record for record in lake.audit() if record.get("rows"))
         assert (finding["id"], finding["rows"], json.loads(finding["sample"])["table"]) == ("base", 2, "peer_contacts")
-        [remedy] = lake.remedies()
+        [remedy] = in_scope(lake, plan_repairs)
         assert (remedy.what, remedy.target) == ("read anew", "peer_contacts")
-        lake.mend([remedy])
+        in_scope(lake, apply_repairs, [remedy])
         assert failed_checks(lake) == set()
-        assert lake.remedies() == []
+        assert in_scope(lake, plan_repairs) == []

@@ -70,7 +70,7 @@ def test_first_character_selects_the_separator(lake: Lake) -> None:
 @pytest.mark.parametrize("name", ["büro", "Büro ", "Bu\u0308ro"])
 def test_similar_folder_warns_before_writing(lake: Lake, name: str) -> None:
     lake.folder_create("A", f"/{name}")
-    before = lake.version()
+    before = lake._context.version()
     with pytest.raises(NameWarning):
         lake.folder_create("A", f"/Sales/{name}")
     with pytest.raises(NameWarning):
@@ -79,12 +79,12 @@ def test_similar_folder_warns_before_writing(lake: Lake, name: str) -> None:
         lake.apply({"folders": {f"/Sales/{name}": {}}})
     with pytest.raises(NameWarning):
         ensure_folders(lake._context, "main", "A", "/Sales", [(name,)], None)
-    assert lake.version() == before
+    assert lake._context.version() == before
     lake.folder_rename("A", "/Sales/Büro", name)
 
 
 def test_cli_prints_name_warnings(lake: Lake, capsys: pytest.CaptureFixture[str]) -> None:
-    assert run(["store", "add", "a", "--site", "paris", "--lake", lake.where]) == 0
+    assert run(["store", "add", "a", "--site", "paris", "--lake", lake._context.where]) == 0
     stderr = capsys.readouterr().err
     assert "Warning: The store 'a' differs from 'A'" in stderr
     assert "Warning: The site 'paris' differs from 'Paris'" in stderr
@@ -96,18 +96,18 @@ def test_unusable_organization_file(lake: Lake, tmp_path: Path, text: str, messa
     file.write_text(text)
     with pytest.raises(ScenarioError, match=message):
         lake.apply(file)
-    assert run(["apply", str(file), "--lake", lake.where]) == 1
+    assert run(["apply", str(file), "--lake", lake._context.where]) == 1
     assert run(["init", "--from", str(file), "--lake", str(tmp_path / "new")]) == 1
     assert not (tmp_path / "new").exists()
 
 
 def test_recursive_add_and_remove(lake: Lake, capsys: pytest.CaptureFixture[str]) -> None:
     lake.folder_create("A", "/Sales2")
-    before = lake.version()
+    before = lake._context.version()
     with pytest.raises(RefusedError, match="last replica of /Sales/Büro, /Sales2"):
         lake.replica_remove("A", "/", "A", recursive=True)
-    assert lake.version() == before
-    assert run(["replica", "add", r"\Sales", "B", "--recursive", "--store", "A", "--lake", lake.where]) == 0
+    assert lake._context.version() == before
+    assert run(["replica", "add", r"\Sales", "B", "--recursive", "--store", "A", "--lake", lake._context.where]) == 0
     assert "Unchanged /Sales: B is already on the replica list" in capsys.readouterr().err
     assert list(lake.replica_remove("A", "/Sales", "A", recursive=True).edits) == ["/Sales", "/Sales/Büro"]
     assert replica_lists(lake) == {"/Sales": "B", "/Sales/Büro": "B", "/Sales2": "A"}
@@ -118,7 +118,7 @@ def test_recursive_move_keeps_content(lake: Lake, spark: SparkSession) -> None:
     lake.folder_create("A", "/Sales/Remote", ["B"])
     ensure_folders(lake._context, "main", "A", "/Sales/Büro", [("x", "y")], None)
     lake.post("A", r"\Sales\Büro\x\y", body=b"text")
-    with Lake.open(lake.where, spark) as running:
+    with Lake.open(lake._context.where, spark) as running:
 
         def wait(awaited: str) -> None:
             assert running.run(until_quiet=True), awaited

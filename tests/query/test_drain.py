@@ -57,15 +57,15 @@ def test_existing_replica_is_not_planned(planned_for) -> None:
 
 def test_store_that_knows_of_its_removal_has_no_planned_replica(planned_for) -> None:
     """A does not know of the removal yet. B's entries for other stores do not affect B."""
-    assert planned_for(state_tables(lists=[listed("A", "B"), listed("B", "B", "removed")]), "o") == {}
-    assert planned_for(state_tables(lists=[listed("A", "B"), listed("B", "A", "removed")]), "o") == {"B": {"A:1": "A"}}
+    assert planned_for(state_tables(replica_lists=[listed("A", "B"), listed("B", "B", "removed")]), "o") == {}
+    assert planned_for(state_tables(replica_lists=[listed("A", "B"), listed("B", "A", "removed")]), "o") == {"B": {"A:1": "A"}}
 
 
 def test_lists_of_deleted_folders_retired_stores_and_hierarchy_are_ignored(planned_for) -> None:
     dead = [{"store": "A", "folder": "A:1", "parent": "", "dead": True}]
-    assert planned_for(state_tables(folders=dead), "o") == {}
-    assert planned_for(state_tables(lists=[listed("C", "B")]), "o") == {}
-    assert planned_for(state_tables(lists=[{**listed("A", "B"), "folder": "1-1"}]), "o") == {}
+    assert planned_for(state_tables(hierarchy=dead), "o") == {}
+    assert planned_for(state_tables(replica_lists=[listed("C", "B")]), "o") == {}
+    assert planned_for(state_tables(replica_lists=[{**listed("A", "B"), "folder": "1-1"}]), "o") == {}
 
 
 def test_pending_edit_plans_replica(planned_for) -> None:
@@ -78,13 +78,14 @@ def test_pending_edit_plans_replica(planned_for) -> None:
         "folder": "A:1",
         "properties": [("replica:B", "listed")],
     }
-    assert planned_for(state_tables(lists=[], edits=[edit]), "o") == {"B": {"A:1": "A"}}
-    assert planned_for(state_tables(lists=[], edits=[{**edit, "folder": None, "action": "create_folder"}]), "o") == {
+    assert planned_for(state_tables(replica_lists=[], edits=[edit]), "o") == {"B": {"A:1": "A"}}
+    assert planned_for(state_tables(replica_lists=[], edits=[{**edit, "folder": None, "action": "create_folder"}]), "o") == {
         "B": {"@e": "A"}
     }
     assert (
         planned_for(
-            state_tables(lists=[], edits=[{**edit, "properties": [("replica:B", "removed"), ("replica:A", "listed")]}]), "o"
+            state_tables(replica_lists=[], edits=[{**edit, "properties": [("replica:B", "removed"), ("replica:A", "listed")]}]),
+            "o",
         )
         == {}
     )
@@ -95,16 +96,16 @@ def test_last_pending_edit_wins(planned_for) -> None:
     created = {"store": "A", "edit_id": "e", "at": NOW, "action": "create_folder", "properties": [("replica:B", "listed")]}
     later = {"store": "A", "edit_id": "f", "at": NOW + timedelta(minutes=1), "action": "set_folder", "folder": "@e"}
     removed = {**later, "properties": [("replica:B", "removed")]}
-    assert planned_for(state_tables(lists=[], edits=[removed, created]), "o") == {}
-    assert planned_for(state_tables(lists=[], edits=[created, {**removed, "at": NOW - timedelta(minutes=1)}]), "o") == {
+    assert planned_for(state_tables(replica_lists=[], edits=[removed, created]), "o") == {}
+    assert planned_for(state_tables(replica_lists=[], edits=[created, {**removed, "at": NOW - timedelta(minutes=1)}]), "o") == {
         "B": {"@e": "A"}
     }
-    assert planned_for(state_tables(lists=[], edits=[created, {**later, "action": "delete_folder"}]), "o") == {}
+    assert planned_for(state_tables(replica_lists=[], edits=[created, {**later, "action": "delete_folder"}]), "o") == {}
     assert planned_for(state_tables(edits=[{**removed, "folder": "A:1"}]), "o") == {}
     assert planned_for(state_tables(edits=[{**later, "folder": "A:1", "action": "delete_folder"}]), "o") == {}
-    assert planned_for(state_tables(lists=[], edits=[{**created, "store": "C"}]), "o") == {}
+    assert planned_for(state_tables(replica_lists=[], edits=[{**created, "store": "C"}]), "o") == {}
     unplaced, placed = {**removed, "at": NOW, "place": None, "edit_id": "a"}, {**created, "place": 5}
-    assert planned_for(state_tables(lists=[], edits=[placed, {**unplaced, "folder": "@e"}]), "o") == {"B": {"@e": "A"}}
+    assert planned_for(state_tables(replica_lists=[], edits=[placed, {**unplaced, "folder": "@e"}]), "o") == {"B": {"@e": "A"}}
 
 
 def test_pending_edit_readds_removed_replica(planned_for) -> None:
@@ -112,5 +113,5 @@ def test_pending_edit_readds_removed_replica(planned_for) -> None:
     gone = [listed("A", "B", "gone"), listed("B", "B", "gone")]
     readd: dict[str, Any] = {"store": "A", "edit_id": "e", "at": NOW, "action": "set_folder", "folder": "A:1"}
     readd["properties"] = [("replica:B", "listed")]
-    assert planned_for(state_tables(lists=gone), "o") == {}
-    assert planned_for(state_tables(lists=gone, edits=[readd]), "o") == {"B": {"A:1": "A"}}
+    assert planned_for(state_tables(replica_lists=gone), "o") == {}
+    assert planned_for(state_tables(replica_lists=gone, edits=[readd]), "o") == {"B": {"A:1": "A"}}

@@ -29,6 +29,7 @@ from pfspark.replication.directory import clock_columns
 from pfspark.replication.state import ReplicationState
 from pfspark.rules import hierarchy
 from pfspark.spark.data.conversion import rows_of
+from tests.support.arrow_tables import arrow_state
 
 Row = dict[str, Any]
 
@@ -143,7 +144,7 @@ def cases(spark: SparkSession) -> dict[str, Case]:
     state.replace(
         "replica_lists", state.evaluator.run(hierarchy.lists(state.node("folder_properties"), folders=state.node("hierarchy")))
     )
-    before = {name: state.tables[name].to_pylist() for name in TABLES}
+    before = {name: arrow_state(state)[name].to_pylist() for name in TABLES}
     clock = clock_columns({"start": START, "suspended": False}, load_profile("modern", conf_folder()), START + timedelta(hours=1))
     results = preview(state, dict.fromkeys(orgs, clock), {name: getattr(pipeline.graph(), name) for name in OUTPUTS})
     outputs = {name: state.evaluator.collect(result).to_pylist() for name, result in results.items()}

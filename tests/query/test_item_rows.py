@@ -43,7 +43,7 @@ def test_result_is_pinned_and_since_continues_from_it(lake: Lake) -> None:
     last = last_round(lake)
     before = lake.sql("SELECT name, body FROM current_items WHERE store = 'PFS1'")
     lake.delete("PFS1", "/Sales", "first", at=f"{DAY}01:06:00Z")
-    lake.round(f"{DAY}01:06:00Z", cut=["PFS1"])
+    lake.round(f"{DAY}01:06:00Z", disconnected=["PFS1"])
     [row] = lake.items("PFS1", "/Sales", since=last, bodies=True).collect()
     assert (row["item"], row["version"], row["deleted"], row["body"]) == ("PFS1:1", "PFS1:4", True, None)
     assert contents(before) == [("first", b"first"), ("mine", b"mine, better")]
@@ -88,7 +88,7 @@ def history(idle_lake_template: Path, spark: SparkSession, tmp_path_factory: pyt
         lake.modify("PFS2", "/Sales", "first", b"loser", at="2026-01-10T01:00:00Z")
         lake.modify("PFS1", "/Sales", "first", b"winner", at="2026-01-10T01:01:00Z")
         for minute in ("01", "15", "20"):
-            lake.round(f"2026-01-10T01:{minute}:00Z", cut=["PFS2"])
+            lake.round(f"2026-01-10T01:{minute}:00Z", disconnected=["PFS2"])
         rounds["missed"] = last_round(lake)
         stage("backfilled", "2026-01-10T03:00:00Z")
         at = "2026-01-13T01:30:00Z"  # shortly before the nightly expiry and erasure

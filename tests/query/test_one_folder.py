@@ -15,6 +15,7 @@ from pfspark.query.reader import SnapshotReader
 from pfspark.replication.state import ReplicationState
 from pfspark.storage.snapshot import Snapshot
 from tests.query.test_item_lookup import NOW, change, replica, span
+from tests.support.arrow_tables import arrow_state
 
 pytestmark = pytest.mark.exhaustive
 
@@ -46,7 +47,7 @@ def reader(spark: SparkSession) -> SnapshotReader:
 @pytest.mark.parametrize(("store", "folder"), [(None, "G"), ("PFS2", None), ("PFS2", "H"), (None, "none")])
 def test_filter_reads_only_its_folders(reader: SnapshotReader, kind: str, store: str | None, folder: str | None) -> None:
     record_filter = json_records.RecordFilter(store, folder)
-    inputs = reader.selection(record_filter).state.tables
+    inputs = arrow_state(reader.selection(record_filter).state)
     for name in ("state", "changes"):
         assert {*inputs[name]["folder"].to_pylist()} <= ({folder} if folder else {"F", "G", "H"})
     found = list(KINDS[kind](reader, record_filter))

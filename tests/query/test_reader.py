@@ -17,6 +17,10 @@ from pfspark import cnset, cntext
 from pfspark.config.resources import conf_folder
 from pfspark.errors import UsageError
 from pfspark.lake import Lake
+from pfspark.lake.configuration.directory import set_suspended
+from pfspark.lake.diagnostics import diff_records, event_logs, trace_records, why_records
+from pfspark.lake.reading.snapshots import open_reader
+from pfspark.lake.record_queries import referral_records
 from pfspark.model.output_schemas import RECORD_SCHEMAS
 from pfspark.query import json_records, paging
 from pfspark.query.explain import lake_queries
@@ -26,6 +30,7 @@ from pfspark.sim.lake_writer import open_lake_writer
 from pfspark.sim.player import play
 from pfspark.sim.scenario import read
 from pfspark.spark.data import limits
+from tests.support.lakes import in_scope
 from tests.support.output_validation import assert_declared
 
 
@@ -83,7 +88,7 @@ def uncached(reference_lake: Lake, spark: SparkSession) -> Iterator[Lake]:
     """A second instance of `reference_lake`, which tests query only while the cache is off."""
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv(limits.CACHE_VARIABLE, "0")
-        opened = Lake.open(reference_lake.where, spark)
+        opened = Lake.open(reference_lake._context.where, spark)
     with opened:
         yield opened
 
@@ -117,7 +122,7 @@ def test_uncached_records_are_the_same(reference_lake: Lake, uncached: Lake, mon
 def test_why_explains_missing_changes(lake: Lake) -> None:
     """Query by replica, by change number at all stores, and without a filter. Unknown items are rejected."""
     [gap] = lake.lines("gaps")
-    [record] = lake.why_lines(folder="/Sales", store="PFS1")
+    [record] = in_scope(lake, why_records, folder="/Sales", store="PFS1")
     assert_declared(record)
     assert (record["item"], record["here"], record["cause"]) == ("PFS2:1", False, "waiting_to_ask")
     assert record["since"] == gap["heard"] and record["next"] == {"at": gap["due"], "what": "ask", "of": "PFS2"}
@@ -131,17 +136,19 @@ def test_why_explains_missing_changes(lake: Lake) -> None:
         "rule": "R91", "says": "PFS1 added the change to its backfill array", "table": "backfill",
         "round": heard["round"], "at": gap["heard"],
     }  # fmt: skip
-    assert [*lake.why_lines()] == [record]
-    [cause] = counted(lake.why_lines())
+    assert [*in_scope(lake, why_records)] == [record]
+    [cause] = counted(in_scope(lake, why_records))
     assert_declared(cause)
     assert (cause["cause"], cause["numbers"], cause["replicas"], cause["since"]) == ("waiting_to_ask", 1, 1, gap["heard"])
-    everywhere = {(each["store"], each["item"]): each["cause"] for each in lake.why_lines("PFS2:1-2", folder="/Sales")}
+    everywhere = {
+        (each["store"], each["item"]): each["cause"] for each in in_scope(lake, why_records, "PFS2:1-2", folder="/Sales")
+    }
     assert everywhere == {
         ("PFS1", "PFS2:1"): "waiting_to_ask", ("PFS1", "PFS2:2"): "here", ("PFS2", "PFS2:1"): "here", ("PFS2", "PFS2:2"): "here",
     }  # fmt: skip
     [row] = rows(lake.why("PFS2:1", folder="/Sales", store="PFS1"))
     assert row["next"]["at"].astimezone(UTC) == datetime.fromisoformat(gap["due"]) and row["because"][0]["rule"] == "R91"
-    assert {each["here"] for each in lake.why_lines("PFS2:2", folder="/Sales", store="PFS2")} == {True}
+    assert {each["here"] for each in in_scope(lake, why_records, "PFS2:2", folder="/Sales", store="PFS2")} == {True}
     with pytest.raises(UsageError, match="Unknown item or change number 'PFS2:9'"):
         lake.why("PFS2:9", folder="/Sales")
     with pytest.raises(UsageError, match="requires a folder"):
@@ -155,9 +162,9 @@ def test_gap_due_time_matches_why(lake: Lake) -> None:
     assert gaps and all(gap["of"] is None for gap in gaps)
     for gap in gaps:
         numbers = f"{gap['origin']}:{gap['cn_min']}-{gap['cn_max']}"
-        assert {record["next"]["at"] for record in lake.why_lines(numbers, folder=gap["folder"], store=gap["store"])} == {
-            gap["due"]
-        }
+        assert {
+            record["next"]["at"] for record in in_scope(lake, why_records, numbers, folder=gap["folder"], store=gap["store"])
+        } == {gap["due"]}
 
 
 @pytest.mark.exhaustive
@@ -166,26 +173,28 @@ def test_why_covers_suspension_pending_edits_and_retired_stores(gap_lake_path: P
     """A suspended gap has no due time. The pending edit is in a folder that did not exist when it was submitted."""
     with Lake.open(gap_lake_path, spark) as lake:
         [gap] = lake.lines("gaps")
-        lake.suspend()
+        set_suspended(lake._context)
         [suspended] = lake.lines("gaps")
         assert {**suspended, "due": gap["due"]} == gap and suspended["due"] is None
-        [record] = lake.why_lines(folder="/Sales")
+        [record] = in_scope(lake, why_records, folder="/Sales")
         assert (record["cause"], record["next"]) == ("suspended", None)
-        lake.suspend(suspended=False)
+        set_suspended(lake._context, suspended=False)
         assert [*lake.lines("gaps")] == [gap]
 
         lake.store("PFS3", "Redmond")
         lake.folder_create("PFS2", "/New", ["PFS2"], at="2026-01-05T01:00:00Z")
         lake.post("PFS2", "/New", b"later", name="later", at="2026-01-05T03:00:00Z")
         lake.round("2026-01-05T01:00:00Z")
-        [waiting] = lake.why_lines(folder="/New")
+        [waiting] = in_scope(lake, why_records, folder="/New")
         assert (waiting["cause"], waiting["item"], waiting["folder"]) == ("not_taken_in", "later", "/New")
-        assert waiting in [*lake.why_lines()] and [*lake.why_lines("later", folder="/New", store="PFS2")] == [waiting]
-        assert {record["store"] for record in lake.why_lines(folder="/Sales")} == {"PFS1"}
-        causes = {record["store"]: record["cause"] for record in lake.why_lines("PFS2:1", folder="/Sales")}
+        assert waiting in [*in_scope(lake, why_records)] and [
+            *in_scope(lake, why_records, "later", folder="/New", store="PFS2")
+        ] == [waiting]
+        assert {record["store"] for record in in_scope(lake, why_records, folder="/Sales")} == {"PFS1"}
+        causes = {record["store"]: record["cause"] for record in in_scope(lake, why_records, "PFS2:1", folder="/Sales")}
         assert causes == {"PFS1": "asked", "PFS2": "here", "PFS3": "no_replica"}
         lake.store("PFS1", retired=True)
-        assert {record["store"] for record in lake.why_lines(folder="/Sales")} == {"PFS1"}
+        assert {record["store"] for record in in_scope(lake, why_records, folder="/Sales")} == {"PFS1"}
 
 
 @pytest.mark.exhaustive
@@ -193,9 +202,13 @@ def test_why_covers_suspension_pending_edits_and_retired_stores(gap_lake_path: P
 def test_request_undone_by_restore_is_not_reported(backfilling_lake: Lake, tmp_path: Path, spark: SparkSession) -> None:
     """`why` and `gaps` report the earlier request. After maintenance its time is still known, but its source is not."""
     org = "The best source has gone silent"
-    [first, *_] = [each for each in backfilling_lake.trace_lines("BEST:1-9", folder="/Sales", org=org) if each["what"] == "asked"]
-    with Lake.open(shutil.copytree(backfilling_lake.where, tmp_path / "lake"), spark) as lake:
-        lake.round("2026-01-05T02:45:00Z", cut=[first["store"]])  # the response to the second request is lost
+    [first, *_] = [
+        each
+        for each in in_scope(backfilling_lake, trace_records, "BEST:1-9", folder="/Sales", org=org)
+        if each["what"] == "asked"
+    ]
+    with Lake.open(shutil.copytree(backfilling_lake._context.where, tmp_path / "lake"), spark) as lake:
+        lake.round("2026-01-05T02:45:00Z", disconnected=[first["store"]])  # the response to the second request is lost
         [gap] = lake.lines("gaps", org=org, store=first["store"])
         assert (gap["attempt"], gap["of"]) == (2, "NEXT")
         lake.restore(first["store"], to=first["at"], now="2026-01-05T02:50:00Z", org=org)
@@ -203,7 +216,7 @@ def test_request_undone_by_restore_is_not_reported(backfilling_lake: Lake, tmp_p
             if maintained:
                 lake.maintain()
             [gap] = lake.lines("gaps", org=org, store=first["store"])
-            [record] = lake.why_lines(folder="/Sales", store=first["store"], org=org)
+            [record] = in_scope(lake, why_records, folder="/Sales", store=first["store"], org=org)
             assert (gap["attempt"], gap["asked"], gap["of"]) == (1, first["at"], None if maintained else first["peer"])
             assert (record["cause"], record["since"], record["next"]["what"]) == ("asked", first["at"], "ask_again")
             assert f"requested BEST:1 from {'another store' if maintained else first['peer']} (attempt 1)" in record["says"]
@@ -213,7 +226,7 @@ def test_request_undone_by_restore_is_not_reported(backfilling_lake: Lake, tmp_p
 def test_diff_reports_changes_between_rounds(lake: Lake) -> None:
     """The diff is symmetric, and agrees with the state after each round."""
     last = lake.rounds().agg({"round": "max"}).collect()[0][0]
-    since = [*lake.diff_lines(1)]
+    since = [*in_scope(lake, diff_records, 1)]
     for record in since:
         assert_declared(record)
     assert {record["what"] for record in since} == {"tree", "list", "standing", "numbers", "holes"}
@@ -221,17 +234,17 @@ def test_diff_reports_changes_between_rounds(lake: Lake) -> None:
     assert (gap["store"], gap["folder"], gap["before"], gap["after"]) == ("PFS1", "/Sales", None, "PFS2:1")
     held = {(record["store"], record["folder"]): record["after"] for record in since if record["what"] == "numbers"}
     assert held == {(record["store"], record["folder"]): record["applied"] for record in lake.lines("state")}
-    back = [*lake.diff_lines(last, 1)]
+    back = [*in_scope(lake, diff_records, last, 1)]
     assert sorted((record["store"], record["what"], str(record["name"]), record["after"]) for record in back) == sorted(
         (record["store"], record["what"], str(record["name"]), record["before"]) for record in since
     )
-    assert [*lake.diff_lines(last)] == [] and rows(lake.diff(last)) == []
-    assert {record["store"] for record in lake.diff_lines(1, store="PFS2", folder="/Sales")} == {"PFS2"}
-    assert [*lake.diff_lines(last, folder="/Sales")] == []
+    assert [*in_scope(lake, diff_records, last)] == [] and rows(lake.diff(last)) == []
+    assert {record["store"] for record in in_scope(lake, diff_records, 1, store="PFS2", folder="/Sales")} == {"PFS2"}
+    assert [*in_scope(lake, diff_records, last, folder="/Sales")] == []
     with pytest.raises(UsageError, match=r"Unknown folder '/Salse'\. Did you mean '/Sales'"):
-        [*lake.diff_lines(last, folder="/Salse")]
+        [*in_scope(lake, diff_records, last, folder="/Salse")]
     with pytest.raises(UsageError, match=r"Unknown store 'PFS9'"):
-        [*lake.diff_lines(last, store="PFS9")]
+        [*in_scope(lake, diff_records, last, store="PFS9")]
 
 
 def _without_empty_maps(record: dict[str, Any]) -> dict[str, Any]:
@@ -241,7 +254,7 @@ def _without_empty_maps(record: dict[str, Any]) -> dict[str, Any]:
 @pytest.mark.integration
 def test_trace_lists_hops(lake: Lake) -> None:
     """PFS1 was disconnected when PFS2:1 arrived, and detects the gap with PFS2:2."""
-    found = [*lake.trace_lines("PFS2:1", folder="/Sales")]
+    found = [*in_scope(lake, trace_records, "PFS2:1", folder="/Sales")]
     assert [(each["at"][11:16], each["store"], each["what"], each["peer"], each["waited"]) for each in found] == [
         ("00:15", "PFS2", "numbered", None, None), ("00:15", "PFS2", "sent", "PFS1", 0), ("00:20", "PFS1", "lost", "PFS2", 300),
         ("00:30", "PFS1", "heard", "PFS2", 600),
@@ -253,8 +266,10 @@ def test_trace_lists_hops(lake: Lake) -> None:
         assert_declared(each)
         assert each["round"] == round_at[datetime.fromisoformat(each["at"])]
     assert [row["what"] for row in rows(lake.trace("PFS2:1", folder="/Sales", store="PFS1"))] == ["sent", "lost", "heard"]
-    assert [each["store"] for each in lake.trace_lines("PFS1:1", folder="1-1") if each["what"] == "applied"] == ["PFS2"]
-    assert [*lake.trace_lines("PFS2:1", folder="/Sales", as_of=6)] == found[:2]
+    assert [each["store"] for each in in_scope(lake, trace_records, "PFS1:1", folder="1-1") if each["what"] == "applied"] == [
+        "PFS2"
+    ]
+    assert [*in_scope(lake, trace_records, "PFS2:1", folder="/Sales", as_of=6)] == found[:2]
     with pytest.raises(UsageError, match="Unknown item or change number 'PFS2:9'"):
         lake.trace("PFS2:9", folder="/Sales")
     with pytest.raises(UsageError, match="/Sale"):
@@ -315,11 +330,15 @@ def test_request_goes_to_best_candidate(backfilling_lake: Lake) -> None:
     """Candidates are sorted by ascending keys. Each is asked only for ranges that earlier ones do not offer."""
     contested = set()
     requests = rows(backfilling_lake.table("backfill").where("step = 'asked' and of is not null"))
-    assert {row["org"] for row in requests} == {*backfilling_lake.organizations}
-    for org in backfilling_lake.organizations:
+    assert {row["org"] for row in requests} == {*backfilling_lake._context.organizations}
+    for org in backfilling_lake._context.organizations:
         steps = [row for row in requests if row["org"] == org]
         wanted = cntext.show({row["origin"]: [(1, 9)] for row in steps})
-        found = [record for record in backfilling_lake.trace_lines(wanted, folder="/Sales", org=org) if record["what"] == "asked"]
+        found = [
+            record
+            for record in in_scope(backfilling_lake, trace_records, wanted, folder="/Sales", org=org)
+            if record["what"] == "asked"
+        ]
         assert {(row["at"], row["store"], row["of"]) for row in steps} == {
             (datetime.fromisoformat(record["at"]), record["store"], record["peer"]) for record in found
         }
@@ -380,7 +399,11 @@ def test_queries_filter_by_store_folder_and_organization(lake: Lake) -> None:
             assert [*lake.lines(kind, folder=reference)] == expected != [], (kind, reference)
     assert {record["type"] for record in lake.lines("messages", folder="1-1")} >= {"0x2"}
     of_hierarchy = rows(lake.messages(folder="1-1"))
-    assert of_hierarchy and {row["folder"] for row in of_hierarchy} == {"1-1"} and [*lake.refer(folder="1-1")] == []
+    assert (
+        of_hierarchy
+        and {row["folder"] for row in of_hierarchy} == {"1-1"}
+        and [*in_scope(lake, referral_records, folder="1-1")] == []
+    )
     for edit in (lambda: lake.post("PFS1", "1-1", b"x"), lambda: lake.folder_delete("PFS1", "1-1")):
         with pytest.raises(UsageError, match="Unknown folder '1-1'"):
             edit()
@@ -396,7 +419,7 @@ def test_queries_filter_by_store_folder_and_organization(lake: Lake) -> None:
 @pytest.mark.exhaustive
 def test_filtered_queries_match_unfiltered_ones(reference_lake: Lake) -> None:
     """The filtered queries read only the selected rows. The hierarchy has no items and no referrals."""
-    all_items, referrals = rows(reference_lake.items()), [*reference_lake.refer()]
+    all_items, referrals = rows(reference_lake.items()), [*in_scope(reference_lake, referral_records)]
     ids = {record["folder"]: record["id"] for record in referrals}
     assert sorted(ids) == ["/Sales", "/Sales/West"] and {row["path"] for row in all_items} == {"/Sales"}
     for store in (None, "PFS2"):
@@ -411,7 +434,7 @@ def test_filtered_queries_match_unfiltered_ones(reference_lake: Lake) -> None:
             expected_referrals = [
                 record for record in referrals if store in (None, record["store"]) and folder in (record["folder"], record["id"])
             ]
-            assert [*reference_lake.refer(store, folder)] == expected_referrals, (folder, store)
+            assert [*in_scope(reference_lake, referral_records, store, folder)] == expected_referrals, (folder, store)
 
 
 @pytest.mark.exhaustive
@@ -431,9 +454,9 @@ def test_candidates_are_listed_for_first_and_last_requests() -> None:
 def test_unknown_folder_id_is_rejected(lake: Lake) -> None:
     """An empty result would wrongly suggest that nothing is missing."""
     queries = (
-        lambda: lake.why_lines(folder="PFS9:99"),
+        lambda: in_scope(lake, why_records, folder="PFS9:99"),
         lambda: lake.messages(folder="@nobody"),
-        lambda: [*lake.refer(folder="A:1")],
+        lambda: [*in_scope(lake, referral_records, folder="A:1")],
     )
     for query in queries:
         with pytest.raises(UsageError, match=r"Unknown folder '(PFS9:99|@nobody|A:1)'"):
@@ -446,16 +469,16 @@ def test_unknown_folder_id_is_rejected(lake: Lake) -> None:
 def test_logs_are_read_in_pages(lake: Lake, monkeypatch: pytest.MonkeyPatch) -> None:
     """The records and their order do not depend on the page size."""
     whole = {name: [*lake.lines(name)] for name in ("messages", "events", "rounds")}
-    texts = [text for log in lake.event_logs() for _, text in log.lines()]
+    texts = [text for log in in_scope(lake, event_logs) for _, text in log.lines()]
     assert len(whole["messages"]) > 4 and len(whole["events"]) > 4
     monkeypatch.setenv("PFSPARK_CACHE_ROWS", "0")
     monkeypatch.setattr("pfspark.spark.execution.evaluator.PAGE_ROWS", 4)
-    reader = lake.answers()
+    reader = open_reader(lake._context)
     parts = [page["round"].to_pylist() for page in paging.paged(reader.snapshot, reader.replication.evaluator, "receipts")]
     assert len(parts) > 2 and max(map(len, parts)) <= 4
     assert [number for part in parts for number in part] == sorted(row["round"] for row in lake.table("receipts").collect())
     assert {name: [*lake.lines(name)] for name in whole} == whole
-    assert [text for log in lake.event_logs() for _, text in log.lines()] == texts
+    assert [text for log in in_scope(lake, event_logs) for _, text in log.lines()] == texts
 
 
 @pytest.mark.exhaustive
@@ -475,7 +498,7 @@ def test_post_accepts_bytes_or_text(spark: SparkSession, gap_lake_path: Path) ->
 @pytest.mark.exhaustive
 def test_why_reports_a_folder_that_has_not_reached_the_store(copy_one_round_lake, spark):
     with Lake.open(copy_one_round_lake("lake"), spark) as lake:
-        [record] = lake.why_lines(store="PFS2", folder="/Sales")
-        [hierarchy] = lake.why_lines(store="PFS2", folder="1-1")
+        [record] = in_scope(lake, why_records, store="PFS2", folder="/Sales")
+        [hierarchy] = in_scope(lake, why_records, store="PFS2", folder="1-1")
     assert (record["cause"], hierarchy["cause"]) == ("no_replica", "on_its_way")
     assert record["says"].startswith("PFS2 has not yet received the hierarchy change that created the folder")

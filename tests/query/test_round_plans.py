@@ -10,8 +10,9 @@ import pytest
 from pyspark.sql import SparkSession
 
 from pfspark.lake import Lake
+from pfspark.lake.rounds import round_records
 from pfspark.model.output_schemas import JsonRecord
-from tests.support.lakes import DAY, LakeCopier
+from tests.support.lakes import DAY, LakeCopier, in_scope
 
 pytestmark = pytest.mark.integration
 
@@ -38,7 +39,7 @@ def test_explains_a_round_that_requests_a_backfill(gap_lake_path: Path, spark: S
         assert [(record["has_input"], record["rows"]) for record in records] == [(True, 1), (True, 1)]
         assert records[1]["inputs"]["missing"] == 1
         assert commits(gap_lake_path) == before
-        assert "0x8" in {record["type"] for record in lake.said(lake.round("2026-01-08"))}
+        assert "0x8" in {record["type"] for record in in_scope(lake, round_records, lake.round("2026-01-08"))}
 
 
 @pytest.mark.exhaustive

@@ -16,12 +16,13 @@ from pfspark import cli
 from pfspark.cli.daemon.client import needs_spark
 from pfspark.errors import UsageError
 from pfspark.lake import Lake
+from pfspark.lake.sql import stream_pages
 from pfspark.model.schemas import TABLES
 from pfspark.query.sql import Query
 from pfspark.spark.data import limits
 from pfspark.spark.data.conversion import rows_of
 from pfspark.spark.execution import evaluator
-from tests.support.lakes import DAY
+from tests.support.lakes import DAY, in_scope
 
 
 @pytest.mark.parametrize(
@@ -129,13 +130,13 @@ def test_plain_sql_agrees(new_lake_path: Path, spark: SparkSession, tmp_path: Pa
 def test_stream_keeps_the_order_across_pages(gap_lake: Lake, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv(limits.CACHE_VARIABLE, "0")
     monkeypatch.setattr(evaluator, "PAGE_ROWS", 10)
-    pages = list(gap_lake.stream(gap_lake.sql("SELECT id FROM range(30) ORDER BY id DESC")))
+    pages = list(in_scope(gap_lake, stream_pages, gap_lake.sql("SELECT id FROM range(30) ORDER BY id DESC")))
     assert len(pages) == 3 and pa.concat_tables(pages)["id"].to_pylist() == list(range(29, -1, -1))
 
 
 @pytest.mark.integration
 def test_text_output(gap_lake: Lake, run: Callable[..., str]) -> None:
-    command = ("sql", "--lake", gap_lake.where)
+    command = ("sql", "--lake", gap_lake._context.where)
     record = json.loads(run(*command, "SELECT start, NULL AS kind, map('a', X'00') AS m FROM organizations", "--json"))
     assert record["values"] == {"start": f"{DAY}00:00:00Z", "kind": None, "m": {"a": "AA=="}}
     assert run(*command, "SELECT max(round) a, '=1' a FROM rounds", "--as-of", "5", "--format", "csv") == "a,a\n5,'=1\n"
@@ -147,6 +148,6 @@ def test_text_output(gap_lake: Lake, run: Callable[..., str]) -> None:
 @pytest.mark.exhaustive
 def test_parquet_output(gap_lake: Lake, capsysbinary: pytest.CaptureFixture[bytes]) -> None:
     query = "SELECT 1.5, array(1) a, DATE'2026-01-05' d, NULL n, INTERVAL 1 DAY i"
-    assert cli.run(["sql", query, "--format", "parquet", "--lake", gap_lake.where]) == 0
+    assert cli.run(["sql", query, "--format", "parquet", "--lake", gap_lake._context.where]) == 0
     table = pq.read_table(pa.BufferReader(capsysbinary.readouterr().out))
     assert table["1.5"].type == pa.decimal128(2, 1) and table["a"].to_pylist() == [[1]]

@@ -17,10 +17,12 @@ import pyarrow as pa
 import pytest
 from pyspark.sql import SparkSession
 
-from pfspark.aliases import released_table
 from pfspark.lake import Lake
+from pfspark.lake.diagnostics import why_records
+from pfspark.lake.editing.edits import check_accepted
 from pfspark.storage.rounds.ledger import HISTORY_TABLES
-from tests.support.lakes import DAY, assert_same_state, stored_state
+from tests.support.arrow_tables import arrow_state
+from tests.support.lakes import DAY, assert_same_state, in_scope, stored_state
 
 pytestmark = pytest.mark.integration
 
@@ -120,9 +122,9 @@ def story(spark: SparkSession, tmp_path_factory: pytest.TempPathFactory) -> Iter
         for clock, actions in SCRIPT.items():
             for action in actions:
                 action(lake)
-            result = lake.round(f"{DAY}{clock}:00Z", cut=DISCONNECTED.get(clock, ()))
+            result = lake.round(f"{DAY}{clock}:00Z", disconnected=DISCONNECTED.get(clock, ()))
             assert result.round, clock
-            states = (lake._context.state().tables, stored_state(lake), stored_state(lake, from_history=True))
+            states = (arrow_state(lake._context.state()), stored_state(lake), stored_state(lake, from_history=True))
             rounds[clock] = Round(dict(result.counts), *map(dict, states))
         yield Story(lake, rounds)
 
@@ -138,7 +140,7 @@ def test_reloaded_state_equals_cached_state(story: Story, clock: str) -> None:
 def test_rounds_write_every_history_table_and_run_a_backfill(story: Story) -> None:
     """Otherwise the comparison would be one of empty tables."""
     assert sum((Counter(each.counts) for each in story.rounds.values()), Counter()).keys() == {*HISTORY_TABLES}
-    assert any(each.cached[released_table("backfill_array")].num_rows for each in story.rounds.values())
+    assert any(each.cached["backfill_array"].num_rows for each in story.rounds.values())
     assert {row["step"] for row in story.lake.table("backfill").select("step").collect()} >= {"heard", "asked", "named"}
 
 
@@ -147,8 +149,8 @@ def test_duplicate_edit_is_refused_without_rejecting_the_original(story: Story) 
     lake = story.lake
     refused = {(row["edit_id"], row["reason"]) for row in lake.table("receipts").where("outcome = 'refused'").collect()}
     assert ("the first", "already_taken_in") in refused
-    lake.accepted("the first", **MAIN)
-    causes = lake.why_lines("@the first", folder="/Trade", store="PFS1", **MAIN)
+    check_accepted(lake._context, "the first", **MAIN)
+    causes = in_scope(lake, why_records, "@the first", folder="/Trade", store="PFS1", **MAIN)
     assert {record["cause"] for record in causes if "PFS1:1" in record["item"]} == {"superseded"}
 
 
@@ -159,7 +161,7 @@ BOTH, LATER = {"age_limit": "3600", "name": "Trade"}, {"name": "Trade"}
 def test_changing_the_merge_policy_rebuilds_the_trees(story: Story, clock: str, expected: dict[str, str]) -> None:
     """Merging by property keeps both concurrent changes; by object, only the later one."""
     properties: dict[str, dict[str, dict[str, str]]] = defaultdict(lambda: defaultdict(dict))
-    for row in story.rounds[clock].cached[released_table("folder_properties")].to_pylist():
+    for row in story.rounds[clock].cached["folder_properties"].to_pylist():
         if row["property"] in BOTH:
             properties[row["org"]][row["store"]][row["property"]] = row["value"]
     assert properties["switching"] == {"PFS1": expected, "PFS2": expected}

@@ -15,6 +15,7 @@ from pyspark.sql import SparkSession
 
 from pfspark.errors import RefusedError
 from pfspark.lake import Lake
+from pfspark.lake.configuration.organizations import export_declaration
 from pfspark.storage.rounds.ledger import ROUND_TABLES
 from tests.support.lakes import (
     DAY,
@@ -62,7 +63,7 @@ def busy(busy_lake_path: Path, spark: SparkSession, tmp_path_factory: pytest.Tem
 
     def prepare(lake: Lake) -> None:
         lake.restore("PFS1", ledger_rows(lake)[-1][0], now=f"{DAY}00:16:00Z")
-        lake.round(f"{DAY}00:17:00Z", cut=["PFS2"])
+        lake.round(f"{DAY}00:17:00Z", disconnected=["PFS2"])
         lake.modify("PFS1", "/Sales", "PFS1:1", b"one's", at=BUSY)
         lake.modify("PFS2", "/Sales", "PFS1:1", b"the other's", at=BUSY)
         lake.post("PFS1", "/Sales", b"deferred", name="deferred", at=NEXT)
@@ -194,7 +195,7 @@ def post(lake: Lake) -> None:
 
 def apply_config(lake: Lake) -> None:
     """Add a store with replicas of an existing folder and of a subfolder of a new folder."""
-    declared = lake.declared()
+    declared = export_declaration(lake._context)
     replicas = {"/Sales": ["PFS1", "PFS2", "PFS3"], "/New": ["PFS1"], "/New/Deep": ["PFS3"]}
     folders = {**declared["folders"], **{path: {"replicas": stores} for path, stores in replicas.items()}}
     lake.apply(
@@ -208,7 +209,7 @@ def recover_folder(lake: Lake) -> None:
 
 
 def import_mail(lake: Lake) -> None:
-    box = Path(lake.where).with_name("box")
+    box = Path(lake._context.where).with_name("box")
     box.write_bytes(MBOX)
     lake.import_mail(box, "PFS1", "/Sales", at=NOW)
 

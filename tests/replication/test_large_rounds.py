@@ -16,6 +16,7 @@ from pfspark.spark.runtime import tuning
 from pfspark.spark.scratch import spill
 from pfspark.spark.scratch.checkpoint import Materializer
 from tests.bench.test_bench import Outputs, RoundDriver, scenario
+from tests.support.arrow_tables import arrow_state
 from tests.support.mutation import forget_plans
 from tests.support.task_metrics import executed_stages
 
@@ -41,7 +42,7 @@ def run_rounds(spark: SparkSession) -> list[Outputs]:
     """Run three rounds, with `EDITS` made at one of three stores."""
     story = scenario(1)
     driver = RoundDriver(spark, story)
-    [folder] = {row["folder"] for row in driver.state.tables["replicas"].to_pylist()} - {"1-1"}
+    [folder] = {row["folder"] for row in arrow_state(driver.state)["replicas"].to_pylist()} - {"1-1"}
     common = {"org": story.name, "store": "PFS1", "folder": folder, "at": story.start}
     driver.state.append("edits", [{**common, **row, "place": index} for index, row in enumerate(EDITS)])
     return [driver.round()[1] for _ in range(3)]
@@ -84,7 +85,7 @@ def test_no_task_gets_most_edits_of_one_folder(spark: SparkSession, monkeypatch:
     session = child_session(spark, {**tuning.SMALL_SETTINGS, **adaptive, "spark.sql.shuffle.partitions": "8"})
     story = scenario(1)
     driver = RoundDriver(spark, story)
-    [folder] = {row["folder"] for row in driver.state.tables["replicas"].to_pylist()} - {"1-1"}
+    [folder] = {row["folder"] for row in arrow_state(driver.state)["replicas"].to_pylist()} - {"1-1"}
     common = {"org": story.name, "store": "PFS1", "folder": folder, "at": story.start, "action": "post", "size": 1_000}
     post = Relation.of([common], driver.state.relation("edits").columns).frame(session).drop("edit_id")
     edits = session.range(0, posts, 1, 4).selectExpr("string(id) as edit_id").crossJoin(post.hint("broadcast"))

@@ -9,12 +9,14 @@ import pytest
 from pyspark.sql import SparkSession
 
 from pfspark.lake import Lake
+from pfspark.lake.maintenance import apply_repairs, plan_repairs
 from pfspark.replication import advance
 from pfspark.spark.data import limits
 from pfspark.storage.delta import delta_rs
 from pfspark.storage.rounds import ledger_scans
 from pfspark.storage.tables import Tables
-from tests.support.lakes import DAY, LakeCopier, assert_same_state, failed_checks, history_rows, stored_state
+from tests.support.arrow_tables import arrow_state
+from tests.support.lakes import DAY, LakeCopier, assert_same_state, failed_checks, history_rows, in_scope, stored_state
 
 pytestmark = pytest.mark.integration
 
@@ -42,7 +44,7 @@ def test_reloading_before_each_round_gives_the_same_tables(
             with Lake.open(path, spark) as lake:
                 lake.round(now)
     assert history_rows(lake) == history_rows(reference_lake, now)
-    assert_same_state(reference_lake._context.state(now).tables, stored_state(lake))
+    assert_same_state(arrow_state(reference_lake._context.state(now)), stored_state(lake))
 
 
 @pytest.mark.exhaustive
@@ -55,7 +57,7 @@ def test_uncached_tables_are_delta_scans_with_the_same_rows(
     state = Lake.open(busy_lake_path, spark)._context.state()
     for name in cached:
         assert any(f"/lake/{name}/" in file for file in state.frame(name).inputFiles()), name
-        assert_same_state(cached, {name: state.tables[name]})
+        assert_same_state(cached, {name: arrow_state(state)[name]})
 
 
 @pytest.mark.exhaustive
@@ -84,7 +86,7 @@ def test_audit_accepts_a_new_store_but_reports_an_altered_state_table(copy_busy_
         assert failed_checks(lake) == set()
         spark.sql(f"DELETE FROM {lake._context.tables.name('peer_contacts')}")
         assert "facts" in failed_checks(lake)
-        lake.mend(lake.remedies())
+        in_scope(lake, apply_repairs, in_scope(lake, plan_repairs))
         assert failed_checks(lake) == set()
 
 

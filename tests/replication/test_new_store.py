@@ -30,7 +30,7 @@ def test_new_store_backfills_hierarchy_then_content(spark: SparkSession, tmp_pat
     lake.run(until=f"{DAY}00:30:00Z")
     lake.store("PFS3", "Redmond")
     lake.replica_add("PFS1", "/Sales", "PFS3", at=f"{DAY}00:45:00Z")
-    lake.round(f"{DAY}00:45:00Z", cut=["PFS1"])
+    lake.round(f"{DAY}00:45:00Z", disconnected=["PFS1"])
     lake.run(until=f"{DAY}05:00:00Z")
     lake.close()
 

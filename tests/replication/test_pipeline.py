@@ -22,12 +22,11 @@ import pyarrow as pa
 import pyarrow.compute as pc
 import pytest
 
-from pfspark.aliases import released_table
 from pfspark.config.resources import conf_folder
 from pfspark.model.constants import Entry
 from pfspark.model.output_schemas import JsonRecord
 from pfspark.model.round_data import RoundOutputs
-from pfspark.replication.advance import advance
+from pfspark.replication.advance import advance, output_key
 from pfspark.replication.pipeline import graph
 from pfspark.replication.state import ROUND_INPUTS, SCHEMAS, ReplicationState
 from pfspark.sim import player
@@ -35,12 +34,13 @@ from pfspark.sim.run_state import ScenarioRun
 from pfspark.sim.scenario import Scenario, parse
 from pfspark.spark.data import limits
 from pfspark.spark.data.conversion import local_frame, schema_of
-from pfspark.spark.data.relation import ArrowTables, Relation
+from pfspark.spark.data.relation import Relation
 from pfspark.spark.execution.scheduler import MAX_CONCURRENT_STEPS, Execution
 from pfspark.spark.graph.dag import Node
 from pfspark.spark.graph.traversal import steps
 from pfspark.spark.scratch.spill import FILE_MATERIALIZER
 from tests.sim.oracle_comparison import without_org
+from tests.support.arrow_tables import arrow_state, collected
 from tests.support.selection import only
 
 if TYPE_CHECKING:
@@ -133,30 +133,30 @@ def shared_run_context(config: pytest.Config) -> Iterator[None]:
     next_round = ScenarioRun.next_round
 
     def due(state: ReplicationState, org: str, clocks: Mapping[str, Mapping[str, Any]]) -> list[dict[str, Any]]:
-        in_flight = of_org(state.tables["in_flight"], org).to_pylist()
+        in_flight = of_org(arrow_state(state)["in_flight"], org).to_pylist()
         return [row for row in in_flight if row["due"] <= clocks[org]["now"]]
 
-    def play(state: ReplicationState, clocks: Mapping[str, Mapping[str, Any]]) -> ArrowTables:
+    def play(state: ReplicationState, clocks: Mapping[str, Mapping[str, Any]]) -> dict[str, Relation]:
         RUN.rounds.update(clocks.keys())
         if ALL_DIRTY in clocks:
-            replicas = of_org(state.tables["replicas"], ALL_DIRTY).to_pylist()
+            replicas = of_org(arrow_state(state)["replicas"], ALL_DIRTY).to_pylist()
             state.append("agenda", [noop_task(row, clocks[ALL_DIRTY]["now"]) for row in replicas])
         if DUPLICATED in clocks:
             state.append("in_flight", due(state, DUPLICATED, clocks))
         if REDELIVERED in clocks:
             in_flight = due(state, REDELIVERED, clocks)
-            unreachable = {row["store"] for row in of_org(state.tables["conditions"], REDELIVERED).to_pylist()}
+            unreachable = {row["store"] for row in of_org(arrow_state(state)["conditions"], REDELIVERED).to_pylist()}
             state.append("in_flight", later)
             later[:] = [row for row in in_flight if row["recipient"] not in unreachable]  # lost deliveries are not repeated
         busy = PLAIN in clocks and clocks[PLAIN]["now"] == BUSY
         if busy:
-            RUN.inputs = {name: of_org(state.tables[name]) for name in ROUND_INPUTS}
+            RUN.inputs = {name: of_org(arrow_state(state)[name]) for name in ROUND_INPUTS}
             RUN.clocks = [{"org": PLAIN, **clocks[PLAIN]}]
         outputs = advance(state, clocks)
         if busy:
-            RUN.outputs = {name: of_org(table) for name, table in rule_outputs(outputs).items()}
-        keep = [kind != "look" for kind in state.tables["agenda"]["why"].to_pylist()]
-        state.replace("agenda", state.tables["agenda"].filter(pa.array(keep, pa.bool_())))
+            RUN.outputs = {name: of_org(table) for name, table in rule_outputs(outputs, state).items()}
+        keep = [kind != "look" for kind in arrow_state(state)["agenda"]["why"].to_pylist()]
+        state.replace("agenda", arrow_state(state)["agenda"].filter(pa.array(keep, pa.bool_())))
         return outputs
 
     def grid(run_state: Any, due: datetime | None) -> int | None:
@@ -175,9 +175,9 @@ def run(scenario_records: dict[str, list[JsonRecord]]) -> Run:
     return RUN
 
 
-def rule_outputs(results: ArrowTables) -> dict[str, pa.Table]:
+def rule_outputs(results: Mapping[str, Relation], state: ReplicationState) -> dict[str, pa.Table]:
     """Return the fields of `RoundOutputs`. In the result of `advance`, the name of a state table selects its update instead."""
-    return {each.name: results[released_table(each.name)] for each in fields(RoundOutputs)}
+    return {each.name: collected(results[output_key(each.name)], state.spark) for each in fields(RoundOutputs)}
 
 
 def noop_task(replica: Mapping[str, Any], now: datetime) -> dict[str, Any]:
@@ -243,7 +243,7 @@ def replay(spark: SparkSession, inputs: Mapping[str, pa.Table], clocks: Sequence
     """Run one round on the given inputs, and return its outputs."""
     state = ReplicationState(spark, inputs)
     return rule_outputs(
-        advance(state, {row["org"]: {name: value for name, value in row.items() if name != "org"} for row in clocks})
+        advance(state, {row["org"]: {name: value for name, value in row.items() if name != "org"} for row in clocks}), state
     )
 
 

@@ -7,6 +7,7 @@ import pytest
 
 from pfspark.replication import recovery
 from pfspark.replication.state import ReplicationState
+from tests.support.arrow_tables import arrow_state
 from tests.support.frames import values
 
 pytestmark = pytest.mark.integration
@@ -66,7 +67,7 @@ def test_restore_starts_new_incarnations(spark) -> None:
         "agenda": [due("A:1", "expire", now - 3 * day - day / 4), due("A:3", "erase", now + day), due("A:1", "inquire", now)],
     })  # fmt: skip
     recovery.restore_store(state, "o", "A", backup, now)
-    rows = {name: sorted(table.to_pylist(), key=str) for name, table in state.tables.items()}
+    rows = {name: sorted(table.to_pylist(), key=str) for name, table in arrow_state(state).items()}
     assert rows["replicas"] == [
         replica("A:1", 5, at=now), replica("A:2", 1, "erased", now),
         replica("A:3", 2, at=now), replica("A:4", 1, "erased", now), replica("A:1", 7) | {"store": "B"},

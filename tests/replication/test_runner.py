@@ -15,11 +15,14 @@ from pyspark.sql import SparkSession
 
 from pfspark.errors import LakeError, OtherWriterError
 from pfspark.lake import Lake
+from pfspark.lake.reading.snapshots import open_reader
+from pfspark.lake.rounds import round_records
 from pfspark.replication import head, runner
 from pfspark.replication.head import Head
 from pfspark.replication.round_times import last_round_times
 from pfspark.storage.delta import delta_rs
-from tests.support.lakes import DAY, assert_state_is_consistent, small_disk
+from tests.support.arrow_tables import arrow_state, new_rows
+from tests.support.lakes import DAY, assert_state_is_consistent, in_scope, small_disk
 from tests.support.selection import only
 
 pytestmark = pytest.mark.integration
@@ -45,7 +48,7 @@ def test_directory_change_stays_pending_until_its_organization_runs(spark: Spark
         lake.organization(org, "modern", start=f"{DAY}{start}:00:00Z")
         lake.store("S1", "X", org=org)
         lake.run(until_quiet=True)
-    assert lake.answers().at["second"].hour == 6
+    assert open_reader(lake._context).at["second"].hour == 6
     lake.store("S2", "X", org="second")
     lake.organization("third", "modern", start=f"{DAY}08:00:00Z")
     lake.store("S1", "X", org="third")
@@ -171,7 +174,7 @@ def test_cached_state_is_dropped_when_the_lake_is_replaced(
 def test_missing_ledger_file_is_detected_despite_the_cache(idle_lake_path: Path, spark: SparkSession) -> None:
     with Lake.open(idle_lake_path, spark) as lake:
         assert list(lake.lines("state"))
-        lake.post("PFS1", "/Sales", b"new", at=lake.answers().at["main"] + timedelta(minutes=5))
+        lake.post("PFS1", "/Sales", b"new", at=open_reader(lake._context).at["main"] + timedelta(minutes=5))
         (delta_rs.paths(idle_lake_path / "rounds") or [])[0].unlink()
         for operation in (lambda: lake.round(dry_run=True), lambda: [*lake.lines("rounds")]):
             with pytest.raises(LakeError, match="cannot be read: its file"):
@@ -186,7 +189,7 @@ def test_dry_run_reports_results_and_writes_nothing(copy_new_lake: Callable[[str
     dry = lake.round(f"{DAY}00:00:00Z", dry_run=True)
     assert dry.round is None
     assert dry.counts["changes"] == 2
-    assert [record["type"] for record in lake.said(dry)] == ["0x2", "0x4", "0x20"]
+    assert [record["type"] for record in in_scope(lake, round_records, dry)] == ["0x2", "0x4", "0x20"]
     assert sorted(str(file) for file in path.rglob("*")) == before
     real = lake.round(f"{DAY}00:00:00Z")
     assert real.round == 3
@@ -212,7 +215,7 @@ def test_failed_catch_up_is_retried(
         with monkeypatch.context() as patch, pytest.raises(LakeError, match="cannot be read"):
             patch.setattr(head, "submitted_edits", refused)
             lake._context.runner.due()
-        assert lake.round(f"{DAY}00:15:00Z").made["changes"]["name"].to_pylist() == ["late"]
+        assert new_rows(lake.round(f"{DAY}00:15:00Z"))["changes"]["name"].to_pylist() == ["late"]
 
 
 @pytest.mark.data_loss
@@ -255,7 +258,7 @@ def test_configuration_changes_take_effect_in_a_quiet_organization(
     """A new age limit expires items, and a store back from retirement requests status (R131), also after reopening."""
 
     def agenda(lake: Lake) -> set[str]:
-        return {*lake._context.state().tables["agenda"]["why"].to_pylist()}
+        return {*arrow_state(lake._context.state())["agenda"]["why"].to_pylist()}
 
     def stores_that_see_trade(lake: Lake) -> set[str]:
         return {record["store"] for record in lake.lines("folders") if record["path"] == "/Trade"}
@@ -268,7 +271,7 @@ def test_configuration_changes_take_effect_in_a_quiet_organization(
     running.folder_create("PFS1", "/Trade", ["PFS1"], at=f"{DAY}06:00:00Z")
     running.run(until_quiet=True)
     assert stores_that_see_trade(running) == {"PFS1", "PFS2"}
-    reopened = Lake.open(shutil.copytree(running.where, tmp_path / "reopened"), spark)
+    reopened = Lake.open(shutil.copytree(running._context.where, tmp_path / "reopened"), spark)
     for lake in (running, reopened):
         with lake:
             lake.store("PFS3", retired=False)

@@ -13,6 +13,7 @@ from pfspark import cli
 from pfspark.config.resources import conf_folder
 from pfspark.errors import UsageError
 from pfspark.lake import Lake
+from pfspark.lake.reading.snapshots import open_reader
 from pfspark.query.json_records import RecordFilter
 from pfspark.replication.loading import Loader
 from pfspark.spark.data.relation import Relation
@@ -50,8 +51,8 @@ def test_only_the_needed_tables_are_loaded(reference_lake: Lake, spark: SparkSes
         return load(self, name)
 
     monkeypatch.setattr(Loader, "load", recording)
-    with Lake.open(reference_lake.where, spark) as lake:
-        reader = lake.answers(9)
+    with Lake.open(reference_lake._context.where, spark) as lake:
+        reader = open_reader(lake._context, 9)
         assert not loaded
         assert {record["store"] for record in reader.state(RecordFilter(folder="/Sales"))} == {"PFS1", "PFS2"}
     assert "state" in loaded and loaded.isdisjoint({"changes", "in_flight", "agenda"})

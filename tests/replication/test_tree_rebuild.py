@@ -15,6 +15,7 @@ from pfspark.replication.tree_rebuild import outdated
 from pfspark.sim import initial_state
 from pfspark.sim.scenario import parse
 from pfspark.spark.data.relation import Relation
+from tests.support.arrow_tables import arrow_state
 from tests.support.frames import values
 
 if TYPE_CHECKING:
@@ -68,7 +69,7 @@ def test_initial_tree_equals_the_rebuilt_tree(spark: SparkSession, merge: str) -
 
     def snapshot() -> dict[str, list[Any]]:
         return {
-            name: sorted(map(repr, state.tables[name].to_pylist()))
+            name: sorted(map(repr, arrow_state(state)[name].to_pylist()))
             for name in ("folder_properties", "hierarchy", "replica_lists")
         }
 

@@ -18,6 +18,7 @@ from pfspark.replication.advance import advance
 from pfspark.replication.state import ReplicationState
 from pfspark.sim import initial_state
 from pfspark.sim.scenario import parse
+from tests.support.arrow_tables import arrow_state
 from tests.support.frames import values
 
 TEXT = """
@@ -53,7 +54,7 @@ def run_rounds(state: ReplicationState, scenario: Any, numbers: range) -> Iterat
 def replica(state: ReplicationState, store: str, folder: str) -> tuple[int, str]:
     """Return a replica's incarnation and its applied CNSet."""
     own = (pc.field("store") == store) & (pc.field("folder") == folder)
-    [incarnation] = state.tables["replicas"].filter(own)["life"].to_pylist()
+    [incarnation] = arrow_state(state)["replicas"].filter(own)["life"].to_pylist()
     ranges = state.evaluator.collect(store_state.held(state, Entry.APPLIED)).filter(own).to_pylist()
     return incarnation, cntext.show(cntext.parse(",".join("{origin}:{cn_min}-{cn_max}".format_map(row) for row in ranges)))
 
@@ -64,7 +65,7 @@ def replica(state: ReplicationState, store: str, folder: str) -> tuple[int, str]
 def test_rolled_back_store_starts_a_new_incarnation(spark: SparkSession) -> None:
     scenario = parse(TEXT, "forgetful.toml", conf_folder())
     state = ReplicationState(spark, initial_state.build(scenario))
-    table, folder = state.tables["state"], "PFS1:1"
+    table, folder = arrow_state(state)["state"], "PFS1:1"
     is_own_range = pc.and_(
         pc.and_(pc.equal(table["store"], "PFS1"), pc.equal(table["folder"], folder)),
         pc.and_(pc.equal(table["about"], "PFS1"), pc.equal(table["origin"], "PFS1")),

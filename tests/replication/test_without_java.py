@@ -16,6 +16,7 @@ from pyspark.sql import SparkSession
 
 from pfspark import cli
 from pfspark.lake import Lake
+from pfspark.lake.reading.snapshots import open_reader
 from pfspark.query import json_records
 from pfspark.storage.tables import Tables
 from tests.support.lakes import DAY
@@ -33,7 +34,7 @@ def with_spark(run: Callable[..., str]) -> Callable[..., str]:
 def test_idle_round_needs_no_jvm(idle_lake_path: Path, spark: SparkSession) -> None:
     """An idle round writes nothing and needs no JVM. Posting needs none either, but the round that ingests the post does."""
     with Lake.open(idle_lake_path, spark) as lake:
-        now = (lake.answers().at["main"] + timedelta(seconds=1)).isoformat()
+        now = (open_reader(lake._context).at["main"] + timedelta(seconds=1)).isoformat()
     before = sorted(file.name for file in (idle_lake_path / "rounds" / "_delta_log").iterdir())
     round_output, run_output = run_without_java(idle_lake_path, ("round", "--now", now), ("run", "--until-quiet"))
     assert "nothing to do" in round_output
@@ -54,11 +55,11 @@ def test_post_needs_no_jvm_after_an_interrupted_round(
     with Lake.open(idle_lake_path, spark) as lake:
         lake.store("PFS2", "Paris")
         lake.link("Redmond", "Paris", cost=3, delay="1m")
-        start = lake.answers().at["main"]
+        start = open_reader(lake._context).at["main"]
         lake.round(start + timedelta(minutes=5))
         lake.post("PFS1", "/Sales", b"lost", name="lost", at=start + timedelta(minutes=10))
-        lake.round(start + timedelta(minutes=10), cut=["PFS2"])
-        lake.round(start + timedelta(minutes=15), cut=["PFS2"])
+        lake.round(start + timedelta(minutes=10), disconnected=["PFS2"])
+        lake.round(start + timedelta(minutes=15), disconnected=["PFS2"])
     tables = Tables.open(spark, idle_lake_path)
     with tables.writing() as writer:
         writer.open()
@@ -147,7 +148,7 @@ with Lake.open(sys.argv[1] + "/played") as lake:
 def test_python_api_opens_a_lake_without_java(idle_lake_path: Path, spark: SparkSession) -> None:
     """Operations that need Spark raise SparkStartError."""
     with Lake.open(idle_lake_path, spark) as lake:
-        now = (lake.answers().at["main"] + timedelta(minutes=5)).isoformat()
+        now = (open_reader(lake._context).at["main"] + timedelta(minutes=5)).isoformat()
     path = idle_lake_path.rename(idle_lake_path.with_name("played"))
     done = python(IN_PYTHON, str(path.parent), now, **NO_JAVA)
     assert done.returncode == 0, done.stderr
@@ -218,7 +219,7 @@ def test_edits_of_existing_items_look_them_up_with_spark(
     with_spark: Callable[..., str], capsys: pytest.CaptureFixture[str], reference_lake: Lake, spark: SparkSession, tmp_path: Path
 ) -> None:
     """An item is identified by its name, its ID, or the edit that posted it."""
-    path = Path(shutil.copytree(reference_lake.where, tmp_path / "lake"))
+    path = Path(shutil.copytree(reference_lake._context.where, tmp_path / "lake"))
     with Lake.open(path, spark) as lake:
         for store, body in (("PFS1", b"mine"), ("PFS2", b"yours")):
             lake.modify(store, "/Sales", "first", body, at=f"{DAY}00:50:00Z")
@@ -247,8 +248,8 @@ def test_edits_of_existing_items_look_them_up_with_spark(
     choices = f"{first['item']} has no conflicting version 'PFS9:9'. Use {first['version']}, {first['losers'][0]}, or `all`"
     command("resolve", "first", "--keep", "PFS9:9", *at, code=2, stderr=choices)
     submit("resolve", "first", "--keep", first["losers"][0])
-    edits = Tables.open(spark, path).arrow("edits")
-    changes = Tables.open(spark, path).arrow("changes")
+    edits = Tables.open(spark, path).driver.arrow("edits")
+    changes = Tables.open(spark, path).driver.arrow("changes")
     assert edits is not None and changes is not None
     hashes = {f"{row['origin']}:{row['cn']}": row["hash"] for row in changes.to_pylist() if row["folder"] != "1-1"}
     bodies = [hashlib.sha256(text).hexdigest() for text in (b"by name", b"by id")]

@@ -23,6 +23,7 @@ from tests.sim import oracle
 from tests.sim.mutations import MUTATIONS
 from tests.sim.oracle_comparison import first_difference
 from tests.sim.organizations import elapsed, items, listing, messages, organization, post, refused, states
+from tests.support.arrow_tables import arrow_state, collected
 
 if TYPE_CHECKING:
     from pyspark.sql import SparkSession
@@ -254,11 +255,11 @@ def test_directory_change_produces_no_update(spark: SparkSession) -> None:
     scenario = organization(dict.fromkeys(TWO, "A"), [("15m", *edit)], folders={"/F": TWO})
     state = ReplicationState(spark, initial_state.build(scenario))
     other = {"site": "B", "version": "2010", "preferred": True, "interval_s": 60, "size_limit": 1000, "schedule": ""}
-    state.replace("stores", [{**row, **other} for row in state.tables["stores"].to_pylist()])
+    state.replace("stores", [{**row, **other} for row in arrow_state(state)["stores"].to_pylist()])
 
     def sent(now: datetime) -> list[str]:
         outputs = advance(state, {scenario.name: initial_state.clock_row(scenario, now, suspended=False)})
-        return [f"{x['type']} {x['store']}" for x in outputs["messages"].to_pylist()]
+        return [f"{x['type']} {x['store']}" for x in collected(outputs["messages"], spark).to_pylist()]
 
     assert sent(scenario.start) == []
     state.append("edits", list(initial_state.edits(scenario, scenario.steps)))

@@ -11,9 +11,12 @@ from pyspark.sql import SparkSession
 
 from pfspark.config.resources import conf_folder
 from pfspark.lake import Lake
+from pfspark.lake.configuration.organizations import export_declaration
+from pfspark.lake.diagnostics import why_records
 from pfspark.sim.lake_writer import open_lake_writer
 from pfspark.sim.player import play
 from pfspark.sim.scenario import parse
+from tests.support.lakes import in_scope
 
 pytestmark = pytest.mark.exhaustive
 
@@ -56,10 +59,10 @@ def suspended_run(spark: SparkSession, tmp_path_factory: pytest.TempPathFactory)
 def test_suspension_is_recorded_in_lake(suspended_run: tuple[list[dict[str, Any]], Lake]) -> None:
     records, lake = suspended_run
     [simulated] = [line for line in records if line["kind"] == "why"]
-    [stored] = lake.why_lines(folder="/Sales", store="B", as_of="2026-01-05T00:45:00Z")
+    [stored] = in_scope(lake, why_records, folder="/Sales", store="B", as_of="2026-01-05T00:45:00Z")
     assert simulated["cause"] == stored["cause"] == "suspended"
     assert (simulated["next"], stored["next"]) == (None, None)
-    assert lake.declared(as_of="2026-01-05T00:45:00Z")["suspended"] is True
+    assert export_declaration(lake._context, as_of="2026-01-05T00:45:00Z")["suspended"] is True
 
 
 def test_lake_keeps_round_interval_and_store_cycle(spark: SparkSession, tmp_path: Path) -> None:
@@ -69,8 +72,8 @@ def test_lake_keeps_round_interval_and_store_cycle(spark: SparkSession, tmp_path
     with open_lake_writer(spark, str(tmp_path / "lake"), scenarios) as record:
         [*_] = play(scenarios, spark, record)
     with Lake.open(tmp_path / "lake", spark) as lake:
-        assert lake.declared()["policy"]["interval"] == "15m"
-        assert {store["interval"] for store in lake.declared()["stores"].values()} == {"1h"}
+        assert export_declaration(lake._context)["policy"]["interval"] == "15m"
+        assert {store["interval"] for store in export_declaration(lake._context)["stores"].values()} == {"1h"}
         lake.post("A", "/Sales", b"mail", at="2026-01-05T01:35:00Z")
         lake.run("2026-01-05T02:15:00Z")
         [sent] = [line["at"] for line in lake.lines("messages") if line["type"] == "0x4"]
@@ -79,7 +82,7 @@ def test_lake_keeps_round_interval_and_store_cycle(spark: SparkSession, tmp_path
 
 def test_resumption_is_recorded_in_lake(suspended_run: tuple[list[dict[str, Any]], Lake]) -> None:
     records, lake = suspended_run
-    assert "suspended" not in lake.declared()
+    assert "suspended" not in export_declaration(lake._context)
     [end] = [line for line in records if line["kind"] == "end"]
     assert (end["converged"], lake.status()["missing"]) == (True, 0)
 

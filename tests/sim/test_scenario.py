@@ -118,7 +118,7 @@ def test_contract_example_is_parsed() -> None:
     assert found.stores == (Store("PFS1", "Redmond"), Store("PFS2", "Redmond"), Store("PFS3", "Paris"))
     assert found.links == (Link("Redmond", "Paris", 10), Link("Paris", "Redmond", 10))
     assert found.folders == (
-        Folder("/Sales", ("PFS1", "PFS2", "PFS3"), holds={"PFS1": ((1, 10),), "PFS2": ((1, 20),), "PFS3": ((1, 30),)}),
+        Folder("/Sales", ("PFS1", "PFS2", "PFS3"), {}, holds={"PFS1": ((1, 10),), "PFS2": ((1, 20),), "PFS3": ((1, 30),)}),
     )
     posted = {"store": "PFS1", "folder": "/Sales", "folder_ref": ("initial", 0), "size": 1024, "item": None}
     assert found.steps == (
@@ -205,7 +205,7 @@ age_limit = "none"
     properties = {"schedule": "Mon.8:00-Mon.9:00,Tue.8:00-Tue.9:00", "size_limit": 2048, "age_limit": 720 * HOUR, "conflict": 2}
     assert found.folders == (
         Folder("/F/G", ("A",), properties, {"A~2": ((1, 3), (7, 7))}),
-        Folder("/F", ("A", "B", "c.d_e-1"), {"age_limit": None}),
+        Folder("/F", ("A", "B", "c.d_e-1"), {"age_limit": None}, {}),
     )
 
 

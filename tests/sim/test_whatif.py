@@ -15,6 +15,7 @@ from pfspark.sim import comparison, initial_state, whatif
 from pfspark.sim.scenario import parse
 from pfspark.spark.data.conversion import schema_of
 from pfspark.spark.data.relation import Relation
+from tests.support.arrow_tables import arrow_state
 
 TWO_SITES = """
 name = "here"
@@ -48,7 +49,8 @@ def test_each_variant_has_its_own_links() -> None:
     )
     state = whatif._copy_per_variant(initial, "here", {"as it is": baseline, "slow": slow})
     found = [
-        (row["org"], row["from_site"], row["to_site"], row["cost"], row["delay_s"]) for row in state.tables["links"].to_pylist()
+        (row["org"], row["from_site"], row["to_site"], row["cost"], row["delay_s"])
+        for row in arrow_state(state)["links"].to_pylist()
     ]
     assert found == [
         ("as it is", "Redmond", "Paris", 1, 300), ("as it is", "Paris", "Redmond", 1, 300),

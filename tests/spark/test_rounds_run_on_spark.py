@@ -39,7 +39,7 @@ def test_every_busy_round_joins_and_source_selection_uses_a_window(spark, tmp_pa
         lake.post("PFS1", "/Sales", b"lost", name="lost", at=START + timedelta(minutes=10))
         run_round(10)
         lake.post("PFS1", "/Sales", b"next", name="next", at=START + timedelta(minutes=15))
-        run_round(15, cut=["PFS2"])
+        run_round(15, disconnected=["PFS2"])
         run_round(20)
         assert missing() == ["PFS1:2"]
         for minutes in (25, 30, 35):  # request, response, receipt

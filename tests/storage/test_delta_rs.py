@@ -26,6 +26,7 @@ from pyspark.sql.types import ArrayType, BinaryType, BooleanType, DataType, Long
 
 from pfspark.errors import LakeError, OtherWriterError
 from pfspark.lake import Lake
+from pfspark.lake.reading.snapshots import open_reader
 from pfspark.model.schemas import IMAP_MAPPING, TABLES
 from pfspark.spark.data import limits
 from pfspark.spark.data.conversion import rows_of, schema_of
@@ -182,7 +183,7 @@ def test_delta_rs_write_failure_raises_lake_error(tables: Tables, monkeypatch: p
 @pytest.mark.data_loss
 def test_small_table_is_inlined_and_matches_spark_read(gap_lake: Lake, monkeypatch: pytest.MonkeyPatch) -> None:
     """Both paths exclude uncommitted rows and rows of later rounds."""
-    snapshot = gap_lake.answers(5).snapshot
+    snapshot = open_reader(gap_lake._context, 5).snapshot
     frames: dict[str, list[DataFrame]] = {}
     for small in (2_000, -1):
         monkeypatch.setattr(delta_rs, "SMALL_ROWS", small)
@@ -212,11 +213,11 @@ def test_next_writer_compacts_long_ledger(gap_lake_path: Path, spark: SparkSessi
         local_compactor, "MAX_LEDGER_FILES", initial + 2
     )  # the first writer adds two rows before its round: it migrates
     with Lake.open(gap_lake_path, spark) as lake:
-        lake.round(lake.answers().at["main"] + timedelta(minutes=15))
+        lake.round(open_reader(lake._context).at["main"] + timedelta(minutes=15))
     after = delta_rs.file_count(gap_lake_path / LEDGER)
     assert after > initial
     with Lake.open(gap_lake_path, spark) as lake:
-        lake.round(lake.answers().at["main"] + timedelta(minutes=15))
+        lake.round(open_reader(lake._context).at["main"] + timedelta(minutes=15))
         assert [line["id"] for line in lake.audit() if line.get("rows")] == []
     assert delta_rs.file_count(gap_lake_path / LEDGER) < after
     assert round_records()[: len(before)] == before
@@ -345,7 +346,7 @@ def test_small_table_is_optimized_and_vacuumed_without_spark(spark: SparkSession
         assert result is not None and sorted(result["edit_id"].to_pylist()) == [str(nth) for nth in range(rows)]
     tables.writer.append("edits", rows_of("edits", [{"org": "o", "edit_id": "3", "store": "A", "action": "post", "at": AT}]))
     assert tables.reader.edits_between(last, tables.log.version("edits")).rows["edit_id"].to_pylist() == ["3"]
-    assert tables.reader.count("edits") == Tables.open(spark, tmp_path / "lake").read_raw("edits").count() == 4
+    assert tables.reader.count("edits") == Tables.open(spark, tmp_path / "lake").reader.read_raw("edits").count() == 4
 
 
 @pytest.mark.data_loss

@@ -171,7 +171,7 @@ def test_stalled_writer_commits_nothing(copy_busy_lake: LakeCopier, reference_la
             slow.round(now)
         assert refused.value.exit_code == 4
         assert history_rows(slow) == history_rows(reference_lake, now), point
-    with slow, Lake.open(shutil.copytree(reference_lake.where, path.with_name("undisturbed")), spark) as undisturbed:
+    with slow, Lake.open(shutil.copytree(reference_lake._context.where, path.with_name("undisturbed")), spark) as undisturbed:
         for lake in (slow, undisturbed):
             lake.run(f"{DAY}00:45:00Z")
             assert lake.round(f"{DAY}02:00:00Z").round  # status messages are due
@@ -210,7 +210,7 @@ ITEMS_OF_PFS1_AT_PFS2 = "store = 'PFS2' AND folder != '1-1' AND entry = 'applied
 def converged_lake_path(reference_lake: Lake, spark: SparkSession, tmp_path_factory: pytest.TempPathFactory) -> Path:
     """`busy_lake_path` after all replicas have converged."""
     path = tmp_path_factory.mktemp("quiet") / "lake"
-    return copy_and_run(Path(reference_lake.where), path, spark, lambda lake: lake.run(until_quiet=True))
+    return copy_and_run(Path(reference_lake._context.where), path, spark, lambda lake: lake.run(until_quiet=True))
 
 
 @pytest.fixture(scope="module")
@@ -248,7 +248,7 @@ def test_audit_detects_tampering(
     """Exactly the expected checks fail, and the certificate entries of all other tables are unchanged."""
     lake = Lake.open(shutil.copytree(converged_lake_path, tmp_path / "lake"), spark)
     spark.sql(f"{alter.format(lake._context.tables.name(table))} WHERE {where}")
-    *checks, certificate = Lake.open(lake.where, spark).audit()
+    *checks, certificate = Lake.open(lake._context.where, spark).audit()
     assert {line["id"] for line in checks if line["rows"]} == expected_checks
     assert {name for name, entry in certificate["tables"].items() if entry != certified_tables[name]} <= {table}
 
@@ -265,7 +265,7 @@ def test_read_only_lake_rejects_writes_and_allows_reads(
     """Nothing is lost, and rounds continue once the lake is writable again."""
     lake = Lake.open(copy_busy_lake("lake"), spark)
     before = len(ledger_rows(lake))
-    with read_only(Path(lake.where, part)):
+    with read_only(Path(lake._context.where, part)):
         with pytest.raises(LakeError, match=r"(could not|cannot) be written: Read-only file system"):
             lake.round(f"{DAY}00:20:00Z")
         if not part:

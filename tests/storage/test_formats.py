@@ -26,6 +26,7 @@ from pfspark.storage.recovery import content_files
 from pfspark.storage.rounds.ledger import FORMAT
 from pfspark.storage.rounds.legacy_digests import digests_by_round
 from pfspark.storage.tables import Tables
+from tests.support.arrow_tables import arrow_state
 from tests.support.golden_lakes import MAIL, golden_lake
 from tests.support.lakes import DAY, GOLDEN_LAKES, SimulatedCrash, crash_at, failed_checks
 from tests.support.selection import only
@@ -85,7 +86,7 @@ def test_column_of_later_format_is_added_on_next_append(
 ) -> None:
     """Both readers return null for older rows, and the digests in the old ledger remain valid."""
     shutil.unpack_archive(GOLDEN_LAKES[2], tmp_path / "lake")
-    tables, before = Tables.open(spark, tmp_path / "lake"), Tables.open(spark, tmp_path / "lake").version("receipts")
+    tables, before = Tables.open(spark, tmp_path / "lake"), Tables.open(spark, tmp_path / "lake").log.version("receipts")
     recorded = {row.round: row.facts["receipts"] for row in tables.snapshot().rounds() if "receipts" in row.facts}
     monkeypatch.setattr(delta_rs, "IS_INSTALLED", use_delta_rs)
     receipt = {"org": "main", "store": "PFS1", "message_id": "m", "outcome": "applied", "counts": {"carried": 2, "new": 1}}
@@ -126,7 +127,7 @@ def test_migration_survives_kills(spark: SparkSession, tmp_path: Path, format: i
         assert lake._context.tables.snapshot().row.format == FORMAT
         assert ([*lake.lines("gaps")], [*lake.lines("state", 4)]) == (gaps, past)
         assert [*lake.audit()][-1]["checks"] == certificate["checks"] | {"base": 0}
-        assert [*lake.audit(last)][-1] == certificate | {"lake": lake.where}
+        assert [*lake.audit(last)][-1] == certificate | {"lake": lake._context.where}
 
 
 @pytest.mark.integration
@@ -221,7 +222,7 @@ def test_lake_of_format_5_gains_the_bases_of_pending_and_deferred_edits(
         lake.modify("PFS1", "/Sales", "first", b"later", at=f"{DAY}09:00:00Z", base="PFS1:1")
         lake.round(f"{DAY}00:35:00Z")
         assert lake._context.tables.snapshot().row.format == FORMAT
-    assert Lake.open(path, spark)._context.state().tables["edits"]["base"].to_pylist() == ["PFS1:1"]
+    assert arrow_state(Lake.open(path, spark)._context.state())["edits"]["base"].to_pylist() == ["PFS1:1"]
     assert all(tuple(each.name for each in DeltaTable(path / name).schema().fields) == TABLES[name].names for name in TABLES)
 
 

@@ -9,9 +9,12 @@ import pytest
 
 from pfspark.errors import UsageError
 from pfspark.lake import Lake
+from pfspark.lake.diagnostics import why_records
+from pfspark.lake.reading.snapshots import open_reader
+from pfspark.lake.rounds import round_records
 from pfspark.replication.directory import policies_of
 from pfspark.spark.data.conversion import local_frame, rows_of, schema_of
-from tests.support.lakes import DAY
+from tests.support.lakes import DAY, in_scope
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -70,11 +73,11 @@ def test_rows_with_null_keys_are_ignored(spark: SparkSession, tmp_path: Path) ->
         }
         for name, records in rows.items():
             lake._context.tables.writer.append(name, rows_of(name, records))
-        assert lake.organizations == ["main", "no start"] and lake.stores_by_name() == [("main", "PFS1")]
+        assert lake._context.organizations == ["main", "no start"] and lake._context.all_stores() == [("main", "PFS1")]
         lake.run(until=timedelta(hours=1))
         assert [line["org"] for line in lake.lines("state")] == ["main"]
         assert [line["store"] for line in lake.lines("stores")] == ["PFS1"]
-        assert lake.status()["at"].keys() == {"main"} and lake.unfit.keys() == {"no start"}
+        assert lake.status()["at"].keys() == {"main"} and lake._context.config_errors.keys() == {"no start"}
 
 
 @pytest.mark.integration
@@ -120,7 +123,7 @@ def test_invalid_rows_do_not_block_valid_edits(spark: SparkSession, tmp_path: Pa
         ).write.format("delta").mode("append").save(f"{tables.where}/edits")
         broken = {**ORGANIZATION, "org": "broken", "options": "{", "at": datetime.now(UTC)}
         tables.writer.append("organizations", rows_of("organizations", [broken]))
-        records = list(lake.said(lake.round(f"{DAY}00:05:00Z")))
+        records = list(in_scope(lake, round_records, lake.round(f"{DAY}00:05:00Z")))
         refused = {line["edit"]: line["reason"] for line in records if line["kind"] == "refused"}
         assert refused == dict.fromkeys(("hours", "limit", "no time", "no action", "no folder", "late"), "bad_value")
         assert {line["folder"] for line in records if line["kind"] == "refused"} == {f"@{folder_edit}"}
@@ -133,11 +136,13 @@ def test_invalid_rows_do_not_block_valid_edits(spark: SparkSession, tmp_path: Pa
             {**edit, "folder": "PFS1:1", "action": "post", "edit_id": each, "at": at} for each, at in (("no", None), ("at", NOW))
         ]
         tables.writer.append("edits", rows_of("edits", posts))
-        waiting = [line["item"] for line in lake.why_lines(org="main", store="PFS1") if line["cause"] == "not_taken_in"]
+        waiting = [
+            line["item"] for line in in_scope(lake, why_records, org="main", store="PFS1") if line["cause"] == "not_taken_in"
+        ]
         assert waiting == ["@at", "@no"]  # an edit without a time is reported as pending too
-        assert lake.unfit.keys() == {"broken"} and not lake.status()["converged"]
+        assert lake._context.config_errors.keys() == {"broken"} and not lake.status()["converged"]
         with pytest.raises(UsageError, match=r"'broken' cannot run\. Options .* are not valid JSON"):
-            lake.answers(org="broken")
+            open_reader(lake._context, org="broken")
         lake.organization("broken", profile="modern")
         lake.folder_create("PFS1", "/Ours", ["PFS1"], org="broken")
-        assert lake.round().turns.keys() >= {"broken"} and not lake.unfit
+        assert lake.round().turns.keys() >= {"broken"} and not lake._context.config_errors

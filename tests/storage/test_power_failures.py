@@ -12,6 +12,7 @@ import pytest
 
 from pfspark.errors import UsageError
 from pfspark.lake import Lake
+from pfspark.lake.reading.snapshots import open_reader
 from pfspark.model.schemas import TABLES
 from pfspark.spark.data.conversion import rows_of
 from pfspark.storage.backends.local import compactor as local_compactor
@@ -154,7 +155,7 @@ def test_commit_of_a_killed_process_is_synced_before_a_round_pins_it(spark, tmp_
     delta_rs.append(tmp_path / "lake" / "content", conform("content", body("unsynced"), None), None)
     with disk.watching(lambda path: None), tables.writing() as writer:
         writer.open()
-    assert Tables.open(spark, disk.image()(tmp_path / "after", LOSSES["emptied"])).count("content") == 1
+    assert Tables.open(spark, disk.image()(tmp_path / "after", LOSSES["emptied"])).reader.count("content") == 1
 
 
 @pytest.mark.data_loss
@@ -218,8 +219,8 @@ def test_only_maintenance_cleans_the_logs_and_keeps_pinned_versions(gap_lake_pat
     with Lake.open(gap_lake_path, spark) as lake:
         tables, log = lake._context.tables, gap_lake_path / "edits" / "_delta_log"
         tables.settings.update("edits", {"delta.checkpointInterval": "1"})
-        lake.post("PFS1", "/Sales", b"ingested", at=lake.answers().at["main"])
-        lake.round(lake.answers().at["main"] + timedelta(minutes=15))
+        lake.post("PFS1", "/Sales", b"ingested", at=open_reader(lake._context).at["main"])
+        lake.round(open_reader(lake._context).at["main"] + timedelta(minutes=15))
         pinned = tables.snapshot().row.versions["edits"]
         backdate(*log.iterdir(), days=40)
         lake.post("PFS1", "/Sales", b"pending")

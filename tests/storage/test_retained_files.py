@@ -58,7 +58,7 @@ def backup(tables, target):
 
 
 def test_reads_of_an_unchanged_table_list_no_directory(lake):
-    count = (tables := without_spark(lake)).count("content")
+    count = (tables := without_spark(lake)).reader.count("content")
     with opened_paths(lake) as opened:
         tables.snapshot().version("content")
         assert (tables.log.version("content"), tables.reader.count("content")) == (LAST, count)
@@ -84,7 +84,7 @@ def test_failed_append_removes_only_its_own_files_after_the_clock_was_set_back(l
     for path in (before := {*(lake / "content").iterdir()}) - {lake / "content" / LOG}:
         os.utime(path, (2**32, 2**32))
     with pytest.raises(LakeError, match="failed"):
-        without_spark(lake).append("content", body("new"), precondition=fail)
+        without_spark(lake).writer.append("content", body("new"), precondition=fail)
     assert {*(lake / "content").iterdir()} == before
 
 
@@ -157,7 +157,7 @@ def test_repeated_backup_examines_only_new_and_current_files(lake, tmp_path, mon
     assert backup(tables, target)["files"] == 4
     assert sum(path.is_relative_to(target / "content") for path in examined) < 30
     assert Log(target / "content").names == Log(lake / "content").names and hinted_checkpoint(target / "content") == 300
-    assert "late" in without_spark(target).arrow("content", LAST + 1)["hash"].to_pylist()
+    assert "late" in without_spark(target).driver.arrow("content", LAST + 1)["hash"].to_pylist()
 
 
 @pytest.mark.data_loss
@@ -168,7 +168,7 @@ def test_backup_that_is_older_than_the_history_catches_up(tmp_path, monkeypatch)
     cleanup.clean_logs(tables.snapshot(), ())
     backup(tables, target)
     assert Log(target / "content").commits == {*range(100, 214)}
-    assert without_spark(target).count("content") == tables.reader.count("content")
+    assert without_spark(target).reader.count("content") == tables.reader.count("content")
 
 
 def test_failed_first_backup_mentions_no_earlier_one(lake, tmp_path):

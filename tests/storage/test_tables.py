@@ -394,7 +394,7 @@ def test_table_without_log_is_reported_as_damaged(lake: Tables, spark: SparkSess
     path = shutil.copytree(lake.where, tmp_path / "lake")
     shutil.rmtree(path / "links" / "_delta_log")
     with pytest.raises(DamageError, match=r"`links` in .* cannot be read: its file _delta_log is missing or corrupt"):
-        Tables.open(spark, path).versions(["links"])
+        Tables.open(spark, path).log.versions(["links"])
 
 
 @pytest.mark.data_loss

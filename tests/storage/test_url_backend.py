@@ -59,7 +59,7 @@ def test_reads_see_every_commit_and_a_replaced_lake(spark, path, url, tmp_path):
 
 def test_round_at_a_url_takes_the_edits_of_another_writer(spark, path, url):
     with Lake.open(url, spark) as lake, Lake.open(path, spark) as other:
-        assert lake.organizations
+        assert lake._context.organizations
         other.post("PFS1", "/Sales", b"second", name="second", at=f"{DAY}00:01:00Z")
         assert lake.round(f"{DAY}00:01:00Z").round
         for each in lake, other:

@@ -12,6 +12,7 @@ from pyspark.sql import SparkSession
 from pfspark.lake import Lake
 from pfspark.spark.data.conversion import rows_of
 from pfspark.spark.runtime.installation import jar_files
+from tests.support.arrow_tables import arrow_state
 from tests.support.lakes import DAY, assert_same_state, history_rows, two_stores
 from tests.support.processes import SMALL, SPARK_HOME
 
@@ -83,7 +84,7 @@ def create_lake_with_gaps(directory, spark):
         for folder, minute in zip(FOLDERS, (25, 30, 35), strict=True):
             _post_many(lake, "PFS1", folder, f"{DAY}00:20:00Z")
             lake.post("PFS1", folder, b"reveals the gap", at=f"{DAY}00:{minute}:00Z")
-        lake.round(f"{DAY}00:20:00Z", cut=["PFS1"])
+        lake.round(f"{DAY}00:20:00Z", disconnected=["PFS1"])
         lake.run(f"{DAY}00:40:00Z")
         assert lake.status()["missing"] == len(FOLDERS) * ITEMS
         _post_many(lake, "PFS2", "/Sales", BACKFILL_ROUNDS[0])
@@ -108,5 +109,5 @@ def assert_same_lake(directory, expected, spark):
     with Lake.open(directory, spark) as lake, Lake.open(expected, spark) as undisturbed:
         lake.run(BACKFILL_ROUNDS[-1])
         assert history_rows(lake) == history_rows(undisturbed)
-        assert_same_state(lake._context.state().tables, undisturbed._context.state().tables)
+        assert_same_state(arrow_state(lake._context.state()), arrow_state(undisturbed._context.state()))
         assert (lake.status()["converged"], lake.status()["missing"]) == (True, 0)

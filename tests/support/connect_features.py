@@ -516,7 +516,7 @@ def refused_subplans(story, seen):
 
     with mock.patch.object(connect, "_deferred", without_history):
         seen.single = Tables(story.spark, story.schema).log.version("edits")
-        seen.versions = (tables := Tables(story.spark, story.schema)).versions(names)
+        seen.versions = (tables := Tables(story.spark, story.schema)).log.versions(names)
         seen.was_rewritten = tables.log.was_rewritten("edits", 0)
     yield from ()
 

@@ -112,7 +112,7 @@ class Story:
     def advance_to(self, stage: After) -> None:
         if stage.name.startswith("ROUND"):
             with logged("pfspark", logging.WARNING) as self.warnings:
-                self.round = self.lake.round(self.now, cut=["PFS3"] if stage is After.ROUND_3 else []).round
+                self.round = self.lake.round(self.now, disconnected=["PFS3"] if stage is After.ROUND_3 else []).round
             self.now += INTERVAL
         elif stage is After.IDLE:
             self.lake.run(self.now + 2 * INTERVAL)

@@ -9,7 +9,6 @@ from pathlib import Path
 from unittest.mock import patch
 
 import pytest
-from pfspark.sync.table.steps import writing
 
 from pfspark.lake.syncs import Syncs
 from pfspark.model.schemas import BASE_SUFFIX, TABLE_RECORDS
@@ -51,6 +50,8 @@ def count_bases(site: CatalogSchema) -> int:
 
 
 def _replicate(eu: CatalogSchema, us: CatalogSchema) -> None:
+    from pfspark.sync.table.steps import writing  # its place in `RELEASE`
+
     def call(site: CatalogSchema, *statements: str, **options) -> dict[str, dict[str, int]]:
         site.sql(*statements)
         _backdate(eu.path, us.path)

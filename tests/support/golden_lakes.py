@@ -37,7 +37,7 @@ def record(spark: SparkSession | None = None) -> None:
             lake.run(f"{DAY}00:10:00Z")
             lake.import_mail(mbox, "PFS2", "/Sales", at=f"{DAY}00:11:00Z")
             lake.round(f"{DAY}00:15:00Z")
-            lake.round(f"{DAY}00:20:00Z", cut=["PFS1"])
+            lake.round(f"{DAY}00:20:00Z", disconnected=["PFS1"])
             lake.post("PFS2", "/Sales", b"second", name="second", at=f"{DAY}00:22:00Z")
             lake.run(f"{DAY}00:30:00Z")
         for lock in path.glob("*.lock"):

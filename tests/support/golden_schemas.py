@@ -17,7 +17,6 @@ from tempfile import TemporaryDirectory
 from unittest.mock import patch
 
 import pytest
-from pfspark.sync.table.steps import writing
 from pyspark.sql import SparkSession
 
 import pfspark
@@ -71,6 +70,8 @@ def golden_schema(spark: SparkSession, root: Path, host: str) -> Iterator[Catalo
 
 
 def _replicate(eu: CatalogSchema, us: CatalogSchema) -> None:
+    from pfspark.sync.table.steps import writing  # its place in `RELEASE`
+
     def call(site: CatalogSchema, *statements: str, **options) -> dict[str, dict[str, int]]:
         site.sql(*statements)
         _backdate(eu.path, us.path)

@@ -14,6 +14,8 @@ import pytest
 from pyspark.sql import SparkSession
 
 from pfspark.lake import Lake
+from pfspark.lake.record_queries import status_records
+from tests.support.arrow_tables import arrow_state
 from tests.support.templates import built_once
 
 START = datetime(2026, 1, 5, tzinfo=UTC)
@@ -105,7 +107,7 @@ class Sites:
 
     def _are_settled(self, hosts: Sequence[str]) -> bool:
         replicas = (record for host in hosts for record in self[host].lines("state"))
-        [status] = self[hosts[0]].status_lines()
+        [status] = status_records(self[hosts[0]]._context)
         return status["equal_everywhere"] is not False and all(each["standing"] == "active" for each in replicas)
 
     def destroy(self, host: str) -> None:
@@ -138,7 +140,7 @@ class Sites:
 
     def incarnation(self, host: str) -> int:
         """Return the highest incarnation of a host's replicas."""
-        return max(self[host]._context.state().tables["replicas"]["life"].to_pylist())
+        return max(arrow_state(self[host]._context.state())["replicas"]["life"].to_pylist())
 
     def post(self, store: str, folder: str, *names: str) -> None:
         """Post items whose body is their name."""

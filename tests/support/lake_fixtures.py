@@ -89,9 +89,9 @@ def partitioned_lake_path(new_lake_path: Path, spark: SparkSession, tmp_path_fac
         lake.run(f"{DAY}00:30:00Z")
         lake.post("PFS1", "/Sales", b"mine", name="mine", at=f"{DAY}01:00:00Z")
         lake.post("PFS2", "/Sales", b"yours", name="yours", at=f"{DAY}01:00:00Z")
-        lake.round(f"{DAY}01:00:00Z", cut=["PFS1"])
+        lake.round(f"{DAY}01:00:00Z", disconnected=["PFS1"])
         lake.modify("PFS1", "/Sales", "mine", b"mine, better", at=f"{DAY}01:05:00Z")
-        lake.round(f"{DAY}01:05:00Z", cut=["PFS1"])
+        lake.round(f"{DAY}01:05:00Z", disconnected=["PFS1"])
 
     return _continued(tmp_path_factory, "partitioned", new_lake_path, spark, build)
 
@@ -128,7 +128,7 @@ def busy_lake_path(new_lake_path: Path, spark: SparkSession, tmp_path_factory: p
         lake.post("PFS1", "/Sales", b"missed", name="missed", at=f"{DAY}00:10:00Z")
         lake.round(f"{DAY}00:10:00Z")
         lake.post("PFS1", "/Sales", b"heard", name="heard", at=f"{DAY}00:15:00Z")
-        lake.round(f"{DAY}00:15:00Z", cut=["PFS2"])
+        lake.round(f"{DAY}00:15:00Z", disconnected=["PFS2"])
         lake.post("PFS2", "/Sales", b"own", name="own", at=f"{DAY}00:20:00Z")
         lake.folder_create("PFS2", "/Sales/West", ["PFS1", "PFS2"], at=f"{DAY}00:20:00Z")
 

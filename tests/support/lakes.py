@@ -18,10 +18,12 @@ from pfspark import cntext
 from pfspark.lake import Lake
 from pfspark.model.schemas import TABLES
 from pfspark.replication.loading import load_state
+from pfspark.spark.scratch.scopes import scoped
 from pfspark.storage.delta.delta_log import Log
 from pfspark.storage.rounds.ledger import HISTORY_TABLES, ROUND_TABLES, USER_TABLES
 from pfspark.storage.snapshot import Snapshot
 from pfspark.storage.tables import Tables
+from tests.support.arrow_tables import arrow_state
 from tests.support.shortcuts import assert_no_shortcuts
 
 LakeCopier = Callable[[str], Path]
@@ -38,7 +40,7 @@ Each has two stores and a folder. PFS1 was disconnected while a mail was replica
 DAY = "2026-01-05T"
 RANGE_KEYS = {
     "state": ("org", "store", "folder", "entry", "about", "origin", "relayed"),
-    "array": ("org", "store", "folder", "origin", "heard", "attempt", "asked"),
+    "backfill_array": ("org", "store", "folder", "origin", "heard", "attempt", "asked"),
 }
 """Key columns of the range tables. Rows with the same key form one set, however it is split into ranges."""
 
@@ -50,6 +52,11 @@ def two_stores(lake: Lake, item: str = "first") -> None:
     lake.store("PFS2", "Redmond")
     lake.folder_create("PFS1", "/Sales", ["PFS1", "PFS2"], at=f"{DAY}00:00:00Z")
     lake.post("PFS1", "/Sales", b"first", name=item, at=f"{DAY}00:00:00Z")
+
+
+def in_scope(lake: Lake, function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
+    """Call a function that takes a lake's context as a command does: within a scope, which keeps its scratch data."""
+    return scoped(function)(lake._context, *args, **kwargs)
 
 
 def copy_and_run(source: Path, destination: Path, spark: SparkSession, action: Callable[[Lake], object]) -> Path:
@@ -87,7 +94,7 @@ def vacuum_local_history(lake: Lake, table: str) -> None:
     """Do the same as `vacuum_history` with delta-rs, which needs no Spark job."""
     from deltalake import DeltaTable
 
-    opened = DeltaTable(Path(lake.where, table))
+    opened = DeltaTable(Path(lake._context.where, table))
     opened.alter.set_table_properties({"delta.deletedFileRetentionDuration": "interval 0 hours"})
     opened.optimize.compact()
     opened.vacuum(retention_hours=0, dry_run=False)
@@ -96,7 +103,7 @@ def vacuum_local_history(lake: Lake, table: str) -> None:
 def normalized_rows(name: str, table: pa.Table) -> set[str] | dict[str, Any]:
     """Return a state table's content in a form that ignores row order and how ranges are split."""
     if name not in RANGE_KEYS:
-        ignored = {"round", "at"} if name in ("agenda", "mail") else {"round"}
+        ignored = {"round", "at"} if name in ("agenda", "in_flight") else {"round"}
         return {repr(sorted((key, value) for key, value in row.items() if key not in ignored)) for row in table.to_pylist()}
     return merge_ranges(table.to_pylist(), RANGE_KEYS[name])
 
@@ -117,13 +124,13 @@ def assert_same_state(left: Mapping[str, pa.Table], right: Mapping[str, pa.Table
 
 def stored_state(lake: Lake, *, from_history: bool = False) -> Mapping[str, pa.Table]:
     """Return the replication state as a new process reads it, or as the history tables imply it."""
-    return load_state(lake._context.tables.snapshot(), lake._context.runner.materializer, from_history=from_history).tables
+    return arrow_state(load_state(lake._context.tables.snapshot(), lake._context.runner.materializer, from_history=from_history))
 
 
 def assert_state_is_consistent(lake: Lake) -> None:
     """Assert that the cached state equals the state tables and the state that is rebuilt from the history."""
     for from_history in (False, True):
-        assert_same_state(lake._context.state().tables, stored_state(lake, from_history=from_history))
+        assert_same_state(arrow_state(lake._context.state()), stored_state(lake, from_history=from_history))
 
 
 def history_rows(lake: Lake, as_of: str | None = None) -> dict[str, list[str]]:

@@ -46,7 +46,7 @@ def read_items(lake, posted):
 
 def read_more(lake, spark, posted):
     """Return the results for `MORE_EXPECTED`. The lake must be in a catalog, and `spark` must be the active session."""
-    copy = f"{lake.where}.copy_{uuid4().hex}"
+    copy = f"{lake._context.where}.copy_{uuid4().hex}"
     lake.items("PFS1", FOLDER, posted, bodies=True).write.format("delta").saveAsTable(copy)
     lake.items("PFS1", FOLDER, since=posted, bodies=True).createOrReplaceTempView("changed")
     spark.sql(f"""
@@ -59,7 +59,7 @@ def read_more(lake, spark, posted):
     }
     code, found, _ = _search(lake)
     results["search"] = code, [(each["subject"], each["sender"], each["sent_at"]) for each in found]
-    update = f"UPDATE {lake.where}.content SET body = X'%s' WHERE hash = '{hashlib.sha256(OFFER).hexdigest()}'"
+    update = f"UPDATE {lake._context.where}.content SET body = X'%s' WHERE hash = '{hashlib.sha256(OFFER).hexdigest()}'"
     spark.sql(update % "00")
     try:
         code, _, stderr = _search(lake)
@@ -78,7 +78,19 @@ def _rows(frame, *columns):
 
 
 def _search(lake):
-    args = ["search", "UNITS", "--store", "PFS1", "--folder", FOLDER, "--since", "2026-01-05", "--json", "--lake", lake.where]
+    args = [
+        "search",
+        "UNITS",
+        "--store",
+        "PFS1",
+        "--folder",
+        FOLDER,
+        "--since",
+        "2026-01-05",
+        "--json",
+        "--lake",
+        lake._context.where,
+    ]
     with redirect_stdout(io.StringIO()) as stdout, redirect_stderr(io.StringIO()) as stderr:
         code = cli.run(args)
     return code, [*map(json.loads, stdout.getvalue().splitlines())], stderr.getvalue()

@@ -19,12 +19,13 @@ from pfspark.sim import player
 from pfspark.spark.data import limits
 from pfspark.spark.scratch.spill import FILE_MATERIALIZER
 from tests.sim.oracle_comparison import by_org
+from tests.support.arrow_tables import collected
 
 if TYPE_CHECKING:
     from pyspark.sql import SparkSession
 
     from pfspark.replication.state import ReplicationState
-    from pfspark.spark.data.relation import ArrowTables
+    from pfspark.spark.data.relation import Relation
 
 Row = dict[str, Any]
 RECORDED_TABLES = ("changes", "messages", "receipts", "replicas", "backfill", "state")
@@ -33,25 +34,26 @@ RECORDED_TABLES = ("changes", "messages", "receipts", "replicas", "backfill", "s
 class RowRecorder:
     """Recorder of the rows that rounds write, by table and organization, for details that output records omit."""
 
-    def __init__(self) -> None:
+    def __init__(self, spark: SparkSession) -> None:
+        self._spark = spark
         self.rows: dict[str, dict[str, list[Row]]] = defaultdict(lambda: defaultdict(list))
 
     def begin(self, rows: Mapping[str, Sequence[Row]]) -> None:
         """See `player.Record`."""
 
-    def restored(self, org: str, store: str, to: datetime, now: datetime, world: ReplicationState) -> None:
+    def restored(self, org: str, store: str, to: datetime, now: datetime, state: ReplicationState) -> None:
         """See `player.Record`."""
 
     def round(
         self,
-        turns: Mapping[str, datetime],
+        round_times: Mapping[str, datetime],
         edits: Sequence[Row],
-        made: ArrowTables,
+        outputs: Mapping[str, Relation],
         *_: Any,
     ) -> None:
         """See `player.Record`."""
         for name in RECORDED_TABLES:
-            for row in made[name].to_pylist():
+            for row in collected(outputs[name], self._spark).to_pylist():
                 self.rows[name][row["org"]].append(row)
 
 
@@ -66,7 +68,7 @@ def play_together(request: pytest.FixtureRequest, spark: SparkSession, prefix: s
         return [getattr(module, hook)(request.config) for module in modules if hasattr(module, hook)]
 
     scenarios = {scenario.name: scenario for each in results_of(f"{prefix}_scenarios") for scenario in each}
-    recorder = RowRecorder()
+    recorder = RowRecorder(spark)
     with ExitStack() as stack:
         for context in results_of(f"{prefix}_context"):
             stack.enter_context(context)

@@ -72,7 +72,7 @@ class SharedLake:
         for clock, cut in timetable.items():
             if not any(waiting.values()):
                 break
-            self.lake.run(at(clock), cut=cut)
+            self.lake.run(at(clock), disconnected=cut)
             for name, story in waiting.pop(clock).items():
                 resume(name, story)
         self.lake.close()

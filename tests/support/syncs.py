@@ -100,7 +100,7 @@ def watching(lake, start):
     lake.close()
     with pytest.MonkeyPatch.context() as patch, ThreadPoolExecutor() as pool:
         patch.setattr(watch._Schedule, "run_if_due", run_or_stop)
-        running = pool.submit(start, Lake.open(lake.where, lake._context.tables.spark))
+        running = pool.submit(start, Lake.open(lake._context.where, lake._context.tables.spark))
         try:
             yield until
         finally:

@@ -44,9 +44,9 @@ def test_former_table_neither_returns_nor_is_replaced_and_a_moved_one_keeps_its_
     assert (us.replicate(), us.held(), len(us["former"].rows())) == ({}, {"former": ["the former table"]}, 3)
     us.lake.close()
     [entry] = map(
-        json.loads, run("syncs", "held", "--json", "--lake", us.lake.where, stderr="holds the replacement").splitlines()
+        json.loads, run("syncs", "held", "--json", "--lake", us.lake._context.where, stderr="holds the replacement").splitlines()
     )
-    run("syncs", "approve", entry["list"], "--lake", us.lake.where, stderr="Approved the replacement of a dropped table")
+    run("syncs", "approve", entry["list"], "--lake", us.lake._context.where, stderr="Approved the replacement of a dropped table")
 
 
 @pytest.mark.exhaustive

@@ -153,7 +153,7 @@ def test_value_in_a_column_that_is_added_during_a_pass_is_not_deleted(pair):
 def test_damaged_batch_is_never_applied(copies):
     a, b, _ = copies
     a.send(key="id")
-    a.spark.sql(f"UPDATE delta.`{a.lake.where}/content` SET body = concat(body, X'00')")
+    a.spark.sql(f"UPDATE delta.`{a.lake._context.where}/content` SET body = concat(body, X'00')")
     with pytest.raises(LakeError, match=r"does not match its hash.*audit"):
         b.sync()
     assert not b.path.exists()

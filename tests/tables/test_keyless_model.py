@@ -12,6 +12,7 @@ from datetime import UTC, datetime
 
 import pytest
 
+from pfspark.lake.record_queries import status_records
 from tests.support.hosts import THREE, Sites, declaration
 from tests.support.shortcuts import without_shortcuts
 from tests.support.spark_calls import before_each_call
@@ -95,7 +96,7 @@ class Story:
         for copy in self.copies * 10:
             copy.lake.run(flush=True)
             quiet = quiet + 1 if copy.send().keys() <= {"known"} else 0
-            if quiet >= len(self.copies) and all(each["equal_everywhere"] for each in copy.lake.status_lines()):
+            if quiet >= len(self.copies) and all(each["equal_everywhere"] for each in status_records(copy.lake._context)):
                 return
         pytest.fail("The sites do not come to rest.")
 

@@ -17,6 +17,7 @@ from enum import StrEnum, auto
 
 import pytest
 
+from pfspark.lake.record_queries import status_records
 from pfspark.lake.syncs import Syncs
 from tests.support.hosts import THREE, Sites, declaration
 from tests.support.selection import only
@@ -285,7 +286,7 @@ class Story:
             users_go_on = not is_final or self.reseeding or self.missed_faults() - {Event.KILL}
             is_idle = self.exchange(copy, self.missed_faults() if copy in writers else (), lists_conflicts=bool(users_go_on))
             quiet = quiet + 1 if is_idle else 0
-            if quiet >= len(self.copies) and all(each["equal_everywhere"] for each in copy.lake.status_lines()):
+            if quiet >= len(self.copies) and all(each["equal_everywhere"] for each in status_records(copy.lake._context)):
                 return
         pytest.fail("The sites do not come to rest.")
 

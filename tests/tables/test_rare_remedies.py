@@ -162,7 +162,7 @@ def test_rows_that_this_site_cannot_read(hosts, mend, monkeypatch):
     mend(us, "newer", "Upgrade pfspark")
 
     eu["damaged"].create(numbered(0, 2), KEYED), eu.replicate(), us.lake.run(flush=True)
-    us.sites.spark.sql(f"UPDATE delta.`{us.lake.where}/content` SET body = concat(body, X'00')")
+    us.sites.spark.sql(f"UPDATE delta.`{us.lake._context.where}/content` SET body = concat(body, X'00')")
     us.sites.stop("us"), us.replicate(tables="damaged")
     assert "repair" in "".join(mend(us, "damaged", "does not match its hash", code=3))
 
@@ -174,7 +174,7 @@ def test_calls_that_cannot_run_as_given(spark, tmp_path, hosts, paste, follow):
         eu.replicate()
         assert "unreachable" in "".join(follow("is unreachable"))
 
-    problem = us.lake.replicate(us.lake.where, folder="/sales")["edits"]["problem"]
+    problem = us.lake.replicate(us.lake._context.where, folder="/sales")["edits"]["problem"]
     assert "its name is reserved here" in problem
     paste(problem)
 
@@ -193,5 +193,5 @@ def test_calls_that_cannot_run_as_given(spark, tmp_path, hosts, paste, follow):
         eu.replicate(rounds=False)
     eu["other"].sql("UPDATE $t SET v = 'late'"), eu.replicate(rounds=False)
     follow("dated more than a day ahead")
-    us.lake.replicate(us.lake.where, folder="/sales", exclude="edits")
-    assert spark.table(f"delta.`{us.lake.where}/other`").first()["v"] == "late"
+    us.lake.replicate(us.lake._context.where, folder="/sales", exclude="edits")
+    assert spark.table(f"delta.`{us.lake._context.where}/other`").first()["v"] == "late"

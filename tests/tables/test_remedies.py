@@ -49,7 +49,7 @@ def test_user_sees_the_tables_a_conflict_and_a_held_rebuild_and_pastes_the_remed
     eu.replicate(direction="both", **LIMIT)
     assert warnings(caplog) == []
 
-    lake = "--lake", eu.lake.where
+    lake = "--lake", eu.lake._context.where
     listed = [json.loads(each) for each in run("tables", "--json", *lake).splitlines()]
     assert [(each["table"], each["key"], each["rows"], each["conflicts"], len(each["problems"])) for each in listed] == [
         (f"{eu.path}/nightly", ["id"], 4, 0, 1),

@@ -105,7 +105,7 @@ def test_sites_that_start_at_once_pair_their_rows_and_verify_finds_a_hidden_chan
     us["log"].sql("INSERT INTO $t VALUES ('pending')")
     us.lake.close()
     record = json.loads(
-        run("replicate", str(us.path), "--verify", "--json", "--lake", us.lake.where, code=3, stderr="1 table: log")
+        run("replicate", str(us.path), "--verify", "--json", "--lake", us.lake._context.where, code=3, stderr="1 table: log")
     )
     assert record["differing"] == 2 and "1 extra row (v=evil); 1 missing row (v=" in record["problem"]
     assert ("evil",) in us["log"].rows()
@@ -195,7 +195,7 @@ def test_facts_reach_the_commands_the_metrics_the_report_and_a_publication(hosts
     eu.replicate(keys=KEYS), us.replicate()
     us["products"].sql("UPDATE $t SET price = 2"), eu["products"].sql("UPDATE $t SET price = 3")
     eu.replicate(), us.lake.run(flush=True), us.lake.close()
-    lake, target = ("--lake", us.lake.where), tmp_path / "published"
+    lake, target = ("--lake", us.lake._context.where), tmp_path / "published"
 
     def published(*columns):
         us.lake.publish(target)
@@ -237,7 +237,7 @@ def test_bad_arguments_and_foreign_names_are_reported(copies, run, tmp_path, cap
     ]:
         with pytest.raises(UsageError, match=message):
             lake.replicate(tmp_path, **options)
-    run("replicate", str(tmp_path), "--key", "a", "--lake", lake.where, code=2, stderr="Use TABLE=COLUMN")
+    run("replicate", str(tmp_path), "--key", "a", "--lake", lake._context.where, code=2, stderr="Use TABLE=COLUMN")
     a.spark.range(1).write.parquet(str(tmp_path / "plain"))
     for name in "Twice", "twice":
         a.spark.range(1).write.format("delta").save(str(tmp_path / name))

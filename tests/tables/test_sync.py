@@ -276,7 +276,7 @@ def test_each_file_of_many_records_has_its_own_range_of_keys(low_thresholds, cop
     monkeypatch.setattr(spark_writer, "RECORDS_PER_FILE", 100)
     [a] = copies[0].in_new_folder("tokens", "A")
     a.create("SELECT md5(string(id)) AS token FROM range(0, 1000, 1, 4)").sync(key="token")
-    files = (pq.read_table(each)["key"].drop_null() for each in Path(a.lake.where, "table_records").glob("*.parquet"))
+    files = (pq.read_table(each)["key"].drop_null() for each in Path(a.lake._context.where, "table_records").glob("*.parquet"))
     keys = [key for each in sorted(each.to_pylist() for each in files) for key in each if key.startswith("/")]
     assert len(keys) == 1000 and keys == sorted(keys)
 
@@ -287,7 +287,7 @@ def test_command_synchronizes_and_explains_mistakes(copies, run, tmp_path):
     a.lake.close()
 
     def command(copy, *args, **expected):
-        where = "--store", copy.store, "--folder", FOLDER, "--lake", a.lake.where
+        where = "--store", copy.store, "--folder", FOLDER, "--lake", a.lake._context.where
         return run("sync", str(copy.path), *where, *args, **expected)
 
     command(a, "--key", "id", code=2, stderr="Add --as table")
@@ -297,7 +297,7 @@ def test_command_synchronizes_and_explains_mistakes(copies, run, tmp_path):
     command(b, "--as", "table", code=2, stderr="does not exist")
     command(b, "--as", "table", "--direction", "push", code=1, stderr="no rows have arrived")
     a.spark.sql(f"CREATE SCHEMA fleeting LOCATION '{temp_dirs.create_temp_dir()}/fleeting.db'")
-    where = "--store", "A", "--folder", FOLDER, "--lake", a.lake.where
+    where = "--store", "A", "--folder", FOLDER, "--lake", a.lake._context.where
     run("sync", "fleeting.products", "--as", "table", *where, code=1, stderr="temporary")
     a.spark.sql("DROP SCHEMA fleeting")
     assert json.loads(command(a, "--as", "table", "--key", "ID", "--json"))["pulled"] == 10

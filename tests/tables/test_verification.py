@@ -118,7 +118,7 @@ def test_verification_and_refill_run_beside_a_watch_and_a_difference_stays_a_pro
         assert not us.failed_check() and us.status()["log"]["checksum"] == eu.status()["log"]["checksum"]
     assert eu.replicate() == {} and eu.contents() == us.contents()
     us["log"].sql("INSERT INTO $t VALUES ('local')"), us.lake.close()
-    arguments = "replicate", str(us.path), "--refill", "--lake", us.lake.where
+    arguments = "replicate", str(us.path), "--refill", "--lake", us.lake._context.where
     run(*arguments, code=2, stderr="Name the tables with --table")
     record = json.loads(run(*arguments, "--table", "log", "--json", stderr="discarded 1 local row"))
     assert ("local",) in us["log"].spark.sql(

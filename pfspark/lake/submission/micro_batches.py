@@ -21,8 +21,7 @@ from pfspark.storage.delta import table_creation
 class MicroBatch:
     """What the lake knows about one micro-batch of one sink.
 
-    The `digest` of a record is followed by the sink's store and folder, because older releases reject the table if it has another
-    column. Their records have only the digest.
+    A record's `digest` is that of its rows, followed by the sink's store and folder. In an old record, these two are missing.
 
     Attributes:
         id: Its batch ID, which all sinks of the stream share.

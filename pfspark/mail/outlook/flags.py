@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+from pfspark.mail.dates import YEARS
 from pfspark.mail.delivery import Delivery
-from pfspark.mail.mime import YEARS
 from pfspark.mail.outlook.items import ConversionError, Tag
 from pfspark.mail.outlook.pim.keys import CATEGORIES
 from pfspark.mail.outlook.properties import Properties

@@ -6,11 +6,9 @@ import shlex
 from dataclasses import asdict, dataclass
 from typing import Any
 
-from pfspark.aliases import WithAliases
-
 
 @dataclass(frozen=True)
-class Remedy(WithAliases):
+class Remedy:
     """A repair: its action (`what`), the table, file, body, round or store (`target`), a description (`says`) and its command.
 
     If it `may_lose_data`, the command line applies it only with `--yes`.

@@ -7,7 +7,6 @@ from collections.abc import Iterable
 from functools import cached_property
 from typing import Any
 
-from pfspark.aliases import WithAliases
 from pfspark.model import paths
 from pfspark.model.constants import HIERARCHY, NAME, PARENT, ROOT
 from pfspark.model.output_schemas import JsonRecord
@@ -18,7 +17,7 @@ from pfspark.spark.data.matches import Contains, Match
 from pfspark.spark.data.relation import Relation
 
 
-class FolderNames(WithAliases):
+class FolderNames:
     """The stores and folder paths of one organization.
 
     A hierarchy that fits the cache is read once. Otherwise folders are fetched on demand, so call `prefetch` for each page of

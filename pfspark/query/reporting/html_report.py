@@ -25,7 +25,6 @@ from pfspark.query.folders.paths import folder_paths, with_paths
 from pfspark.query.paging import history
 from pfspark.query.reader import SnapshotReader
 from pfspark.query.reporting import overview, traffic
-from pfspark.query.reporting.plots import picture as picture  # re-exported for compatibility
 from pfspark.query.state import hosts, peer_status, store_state
 from pfspark.query.syncs import sync_health, table_status
 from pfspark.replication.state import ReplicationState, organizations

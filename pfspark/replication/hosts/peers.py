@@ -4,11 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
-from pfspark import aliases
-from pfspark.aliases import WithAliases
 from pfspark.errors import LakeError, NewerFormatError, NoLakeError, UsageError
 from pfspark.model.units import show_duration
 from pfspark.replication.directory import DIRECTORY, policy_of
@@ -23,12 +20,9 @@ from pfspark.storage.rounds.ledger import FORMAT
 from pfspark.storage.snapshot import Snapshot
 from pfspark.storage.tables import Tables
 
-if not TYPE_CHECKING:
-    __getattr__ = partial(aliases.renamed, __name__)
-
 
 @dataclass(frozen=True)
-class Peer(WithAliases):
+class Peer:
     """Another host, as just read.
 
     Attributes:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from enum import Enum, auto
 from functools import cached_property, partial
 from threading import Lock
@@ -14,7 +14,6 @@ from pyspark.sql import DataFrame, SparkSession
 from pyspark.sql import functions as F
 from pyspark.sql.types import BooleanType, LongType, StructField, StructType
 
-from pfspark.aliases import WithAliases
 from pfspark.spark.data import arrow_offsets, limits
 from pfspark.spark.data.conversion import arrow, empty_table, local_frame, struct
 from pfspark.spark.graph.dag import Node
@@ -37,7 +36,7 @@ Condition: TypeAlias = Callable[[Columns], Any]
 """Builds a filter from a function that returns a column, with the operators that Spark and Arrow share."""
 
 
-class Relation(WithAliases):
+class Relation:
     """An input or result of a rule.
 
     Attributes:
@@ -200,29 +199,6 @@ def _fetch_both(first: Relation, second: Relation, row_filter: pc.Expression, na
             return rows
         parts.append(conformed(rows, schema))
     return pa.concat_tables(parts).combine_chunks() if limits.can_cache(*parts) else Unfetched.TOO_LARGE
-
-
-class ArrowTables(Mapping[str, pa.Table]):
-    """Relations by name, for API users who want Arrow tables. Reading an entry collects it whole, whatever its size."""
-
-    def __init__(self, names: Collection[str], relation: Callable[[str], Relation], spark: Callable[[], SparkSession]) -> None:
-        """Nothing is loaded until an entry is read. `relation` returns an entry without collecting it."""
-        self._names, self.relation, self._spark = names, relation, spark
-
-    def __getitem__(self, name: str) -> pa.Table:
-        if name not in self._names:
-            raise KeyError(name)
-        relation = self.relation(name)
-        return conformed(relation.frame(self._spark()).toArrow(), relation.columns) if relation.rows is None else relation.rows
-
-    def __contains__(self, name: object) -> bool:
-        return name in self._names
-
-    def __iter__(self) -> Iterator[str]:
-        return iter(self._names)
-
-    def __len__(self) -> int:
-        return len(self._names)
 
 
 def conformed(rows: pa.Table, schema: StructType) -> pa.Table:

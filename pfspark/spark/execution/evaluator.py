@@ -15,7 +15,6 @@ from pyspark.sql import DataFrame, SparkSession
 from pyspark.sql import functions as F
 from pyspark.sql.types import StructType
 
-from pfspark.aliases import WithAliases
 from pfspark.spark.data import limits
 from pfspark.spark.data.arrow_keys import semi_join
 from pfspark.spark.data.conversion import Session
@@ -39,7 +38,7 @@ EAGER_ROWS = 2_000
 """Maximum rows of each input of a query that is computed at once, rather than returned as a lazy plan."""
 
 
-class Evaluator(WithAliases):
+class Evaluator:
     """Runs graphs whose inputs are `Relation.node` values. Spark is started when the first step needs it.
 
     The `run` methods and `plan` turn a node into a `Relation`. The `dataframe` methods hand a result to Spark's own API, and

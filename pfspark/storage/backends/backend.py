@@ -9,7 +9,6 @@ from typing import TypeVar
 
 from pyspark.sql import SparkSession
 
-from pfspark.aliases import WithAliases
 from pfspark.spark.data.conversion import Session
 from pfspark.spark.runtime.installation import require_pyspark
 from pfspark.spark.runtime.requirements import require_arrow
@@ -29,7 +28,7 @@ def _writing_part(select: Callable[[parts.Writing], T]) -> cached_property[T]:
     return cached_property(get)
 
 
-class Backend(WithAliases):
+class Backend:
     """The tables in a directory, under a URL or in a catalog schema. Each part is chosen once, to suit that location.
 
     Attributes:

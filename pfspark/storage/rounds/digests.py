@@ -12,14 +12,12 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Callable, Iterator, Mapping
-from functools import cache, partial
-from typing import TYPE_CHECKING
+from functools import cache
 
 from pyspark.sql import DataFrame
 from pyspark.sql import functions as F
 from pyspark.sql.types import ArrayType, DataType, MapType, StructField, StructType
 
-from pfspark import aliases
 from pfspark.model.constants import RoundKind
 from pfspark.rules.dataframe_ops import union_all
 from pfspark.rules.history_invariants import withdrawals
@@ -91,7 +89,3 @@ def _arguments(value: str, name: str, kind: DataType) -> Iterator[str]:
         yield f"bigint({value})"  # a rule may return an int, which is stored as a bigint but has another hash
     else:
         yield value
-
-
-if not TYPE_CHECKING:
-    __getattr__ = partial(aliases.renamed, __name__)

@@ -13,7 +13,6 @@ from dataclasses import asdict, dataclass, field, fields, replace
 from datetime import datetime
 from typing import Any
 
-from pfspark.aliases import WithAliases
 from pfspark.model.schemas import STATE_TABLES, TABLES
 from pfspark.rules.history_invariants import APPEND_ONLY_TABLES
 
@@ -60,7 +59,7 @@ class RestoredStore:
 
 
 @dataclass(frozen=True, kw_only=True)
-class LedgerRow(WithAliases):
+class LedgerRow:
     """A row of the ledger (`schemas.TABLES["rounds"]`)."""
 
     round: int

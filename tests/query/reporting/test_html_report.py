@@ -19,6 +19,7 @@ from pyspark.sql import SparkSession
 from pfspark import cntext
 from pfspark.config.escaping import terminal_safe
 from pfspark.lake import Lake
+from pfspark.lake.reading.snapshots import open_reader
 from pfspark.query.reporting import html_report, overview
 from pfspark.spark.data.relation import Relation
 from pfspark.spark.execution.evaluator import Evaluator
@@ -32,7 +33,7 @@ MALICIOUS = '</script><img src=x onerror="document.title=1">\u202e{{ 7 * 7 }}'
 
 @pytest.fixture(scope="module")
 def report_data(gap_lake: Lake) -> html_report.ReportData:
-    return html_report.report_data(gap_lake.answers(), "main")
+    return html_report.report_data(open_reader(gap_lake._context), "main")
 
 
 def embedded(page: str) -> dict[str, Any]:
@@ -70,7 +71,7 @@ def test_report_matches_tables(gap_lake: Lake, tmp_path: Path) -> None:
     [cause] = re.findall(r'<table id="causes">.*?<tbody>\s*<tr><td>(.*?)</td><td class="n">1</td>', page, re.DOTALL)
     assert cause == "waiting_to_ask"
     assert '<td class="name">hierarchy' in page and '<td class="name">1-1' not in page
-    assert "PFS1 is missing PFS2:1" in page and str(gap_lake.answers().snapshot.row.digest) in page
+    assert "PFS1 is missing PFS2:1" in page and str(open_reader(gap_lake._context).snapshot.row.digest) in page
 
 
 @pytest.mark.exhaustive
@@ -90,7 +91,7 @@ def audit_text(page: str) -> str:
 @pytest.mark.exhaustive
 def test_report_shows_last_audit(gap_lake: Lake, report_data: html_report.ReportData) -> None:
     """Cover no audit, a passed one, a failed one, one of another lake, and a malformed certificate."""
-    snapshot, root = gap_lake.answers().snapshot, Path(gap_lake.where)
+    snapshot, root = open_reader(gap_lake._context).snapshot, Path(gap_lake._context.where)
     row, when = snapshot.row, datetime(2026, 1, 6, tzinfo=UTC)
 
     def rendered() -> str:

@@ -17,6 +17,7 @@ from pyspark.sql import SparkSession
 from pfspark import cntext
 from pfspark.errors import UsageError
 from pfspark.lake import Lake
+from pfspark.lake.reading.snapshots import open_reader
 from pfspark.query.reporting import overview
 from pfspark.query.reporting.metrics import GAUGES, PEER_GAUGES, STALE_AFTER, SYNC_GAUGES, TABLE_GAUGES, Metrics, samples
 from pfspark.replication.state import ReplicationState, times
@@ -39,7 +40,7 @@ def parse_samples(text: str) -> Samples:
 @pytest.mark.integration
 def test_metrics_match_lake_queries(lake: Lake) -> None:
     metrics = Metrics()
-    metrics.update(lake.answers())
+    metrics.update(open_reader(lake._context))
     values = parse_samples(metrics.text())
     org_label = (("org", "main"),)
     [gap] = lake.lines("gaps")
@@ -64,11 +65,13 @@ def test_metrics_match_lake_queries(lake: Lake) -> None:
 def test_update_replaces_old_values(lake: Lake) -> None:
     """After later rounds the same gauges have only the new values."""
     metrics = Metrics()
-    metrics.update(lake.answers())
+    metrics.update(open_reader(lake._context))
     before = parse_samples(metrics.text())
-    with Lake.open(shutil.copytree(lake.where, Path(lake.where).parent / "later"), lake.table("rounds").sparkSession) as later:
+    with Lake.open(
+        shutil.copytree(lake._context.where, Path(lake._context.where).parent / "later"), lake.table("rounds").sparkSession
+    ) as later:
         later.run(until_quiet=True)
-        metrics.update(later.answers())
+        metrics.update(open_reader(later._context))
     after = parse_samples(metrics.text())
     key = ("pfspark_missing_numbers", (("org", "main"), ("store", "PFS1")))
     assert (before[key], after[key]) == (1, 0)
@@ -78,8 +81,8 @@ def test_update_replaces_old_values(lake: Lake) -> None:
 @pytest.mark.exhaustive
 def test_json_records_match_prometheus_text(lake: Lake) -> None:
     metrics = Metrics()
-    metrics.update(lake.answers())
-    records = [*samples(lake.answers())]
+    metrics.update(open_reader(lake._context))
+    records = [*samples(open_reader(lake._context))]
     for record in records:
         assert_declared(record)
     named = {
@@ -95,7 +98,7 @@ def test_metrics_are_served_on_localhost(lake: Lake) -> None:
         free.bind(("127.0.0.1", 0))
         port = free.getsockname()[1]
     metrics = Metrics()
-    metrics.update(lake.answers())
+    metrics.update(open_reader(lake._context))
     metrics.serve(port)
     with urllib.request.urlopen(f"http://127.0.0.1:{port}/metrics") as answer:
         assert parse_samples(answer.read().decode()) == parse_samples(metrics.text())

@@ -4,11 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
 from enum import Enum, auto
-from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING
 
-from pfspark import aliases
 from pfspark.model.constants import RoundKind
 from pfspark.storage.backends.spark.location import Location
 from pfspark.storage.backends.spark.log import SparkLog
@@ -100,7 +97,3 @@ def drop_table(location: Location, name: str) -> None:
         location.spark.sql(f"DROP TABLE IF EXISTS {location.name(name)}")
     except SPARK_ERRORS as error:
         raise write_error(location.where, name, error) from error
-
-
-if not TYPE_CHECKING:
-    __getattr__ = partial(aliases.renamed, __name__)

@@ -5,11 +5,8 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Sequence
 from enum import Enum, auto
-from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING
 
-from pfspark import aliases
 from pfspark.errors import LakeError
 from pfspark.storage.backends.spark.files import drop_table
 from pfspark.storage.backends.spark.location import Location
@@ -96,7 +93,3 @@ class SchemaRecovery(Recovery):
     def discard(self, name: str) -> None:
         """Drop a damaged optional table."""
         drop_table(self._location, name)
-
-
-if not TYPE_CHECKING:
-    __getattr__ = partial(aliases.renamed, __name__)

@@ -4,14 +4,11 @@ from __future__ import annotations
 
 import logging
 from abc import ABC, abstractmethod
-from functools import partial
-from typing import TYPE_CHECKING
 from uuid import uuid4
 
 from pyspark.sql import DataFrame
 from pyspark.sql import functions as F
 
-from pfspark import aliases
 from pfspark.spark.data import row_groups
 from pfspark.spark.runtime.quiet_logging import suppress_error_logs
 from pfspark.spark.runtime.requirements import STRICT_READ
@@ -97,7 +94,3 @@ def report_unknown_age(location: object, error: Exception) -> None:
     is_gone = isinstance(error, FileNotFoundError) or is_missing(error)  # its process has removed it, or it never existed
     level = logging.INFO if is_gone else logging.WARNING
     logger.log(level, "Not removing the scratch data in %s, because its age is unknown: %s", location, short_cause(error))
-
-
-if not TYPE_CHECKING:
-    __getattr__ = partial(aliases.renamed, __name__)
