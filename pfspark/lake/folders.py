@@ -24,6 +24,7 @@ from pfspark.lake.editing.block_writer import keep_blocks
 from pfspark.lake.editing.edit_writer import append_edits
 from pfspark.lake.editing.edits import check_edit, start_batch, submit_batch, submit_edit
 from pfspark.lake.reading.snapshots import open_reader
+from pfspark.lake.wrappers.type_checks import ListOf
 from pfspark.model.constants import HIERARCHY, NAME, PARENT, REPLICA_PREFIX, ROOT, Action, Listing
 from pfspark.model.paths import escape_name, slash_path, unescape_name
 from pfspark.model.units import counted, did_you_mean
@@ -50,7 +51,7 @@ class Folders:
         self,
         store: str,
         path: str,
-        replicas: Sequence[str] | None = None,
+        replicas: ListOf[str] | None = None,
         *,
         org: str | None = None,
         at: When = None,

@@ -14,6 +14,8 @@ from pfspark.model import edit_ids
 from pfspark.model.constants import Action
 from pfspark.query.items.item_lookup import ItemLookup
 
+Body = bytes | bytearray | memoryview | str
+
 
 class Items:
     """The `Lake` methods for single items."""
@@ -24,7 +26,7 @@ class Items:
         self,
         store: str,
         folder: str,
-        body: bytes | str,
+        body: Body,
         name: str | None = None,
         properties: Mapping[str, str] | None = None,
         *,
@@ -83,7 +85,7 @@ class Items:
         store: str,
         folder: str,
         item: str,
-        body: bytes | str,
+        body: Body,
         properties: Mapping[str, str] | None = None,
         *,
         org: str | None = None,
@@ -187,7 +189,7 @@ class Items:
         return [str(row["edit_id"]) for row in rows]
 
 
-def _body(body: bytes | str) -> bytes:
+def _body(body: Body) -> bytes:
     """Convert a body to bytes, encoding a string as UTF-8."""
     if not isinstance(body, str):
         return bytes(body)

@@ -10,6 +10,7 @@ from pfspark.errors import RefusedError, UsageError
 from pfspark.lake.context import LakeContext, When, round_or_time
 from pfspark.lake.editing.edit_writer import append_edits
 from pfspark.lake.reading.snapshots import open_reader
+from pfspark.lake.wrappers.type_checks import ListOf
 from pfspark.maintenance.hosts.copies import read_copies
 from pfspark.maintenance.restore import Losses, RestorePlan
 from pfspark.maintenance.rounds import run_restore_round
@@ -60,7 +61,7 @@ class Restores:
         org: str | None = None,
         now: When = None,
         resubmit_lost: bool = False,
-        accepted_losses: Iterable[JsonRecord] | None = None,
+        accepted_losses: ListOf[JsonRecord] | None = None,
     ) -> RoundResult:
         """Restore a store to an earlier round (R132).
 

@@ -18,6 +18,7 @@ from pfspark.lake.editing.deletion_warnings import warn_about_lost_posts
 from pfspark.lake.publishing import RoundPublisher
 from pfspark.lake.reading.display import progress_display
 from pfspark.lake.reading.snapshots import open_reader
+from pfspark.lake.wrappers.type_checks import ListOf
 from pfspark.model.constants import MAX_TIME
 from pfspark.model.keys import STORE_KEY
 from pfspark.model.output_schemas import JsonRecord
@@ -39,7 +40,7 @@ class Rounds:
 
     _context: LakeContext
 
-    def round(self, now: When = None, dry_run: bool = False, disconnected: Iterable[str] = ()) -> RoundResult:
+    def round(self, now: When = None, dry_run: bool = False, disconnected: ListOf[str] = ()) -> RoundResult:
         """Run one replication round for all organizations that have work due.
 
         An idle round commits nothing. An organization whose clock is ahead of `now` runs at its next due time.
@@ -67,7 +68,7 @@ class Rounds:
         warn_about_lost_posts(context, result)
         return result
 
-    def explain_round(self, now: When = None, disconnected: Iterable[str] = ()) -> list[JsonRecord]:
+    def explain_round(self, now: When = None, disconnected: ListOf[str] = ()) -> list[JsonRecord]:
         """Return the Spark plans of gap detection and source ranking for the round that would run. Commits nothing.
 
         Args:
@@ -90,7 +91,7 @@ class Rounds:
         until: When | timedelta = None,
         until_quiet: bool = False,
         progress: Callable[[RoundResult], object] | None = None,
-        disconnected: Iterable[str] = (),
+        disconnected: ListOf[str] = (),
         on_idle: Callable[[Mapping[str, datetime]], object] = lambda due: None,
         *,
         flush: bool = False,

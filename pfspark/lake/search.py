@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import operator
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from datetime import date, datetime
 from functools import reduce
@@ -15,6 +15,7 @@ from pyspark.sql import functions as F
 from pfspark.errors import UsageError
 from pfspark.lake.context import LakeContext, When
 from pfspark.lake.reading.snapshots import check_org_exists, open_reader, readable_folders
+from pfspark.lake.wrappers.type_checks import ListOf
 from pfspark.model.output_schemas import RECORD_SCHEMAS, JsonRecord
 from pfspark.model.units import parse_last_time, parse_time
 from pfspark.query import json_records, records
@@ -100,7 +101,7 @@ class Search:
     def search(
         self,
         store: str,
-        words: str | Iterable[str] = (),
+        words: str | ListOf[str] = (),
         folder: str | None = None,
         sender: str | None = None,
         to: str | None = None,

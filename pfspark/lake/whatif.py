@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from datetime import datetime, timedelta
 from typing import TYPE_CHECKING
 
@@ -77,7 +77,7 @@ class WhatIf:
         until: When | timedelta = timedelta(days=7),
         as_of: When = None,
         org: str | None = None,
-        progress: Progress = lambda done, total: None,
+        progress: Callable[[timedelta, timedelta], object] = lambda done, total: None,
     ) -> JsonRecord:
         """Simulate removing all replicas from a store, without modifying the lake.
 

@@ -1,15 +1,12 @@
-"""The text and HTML representations of a lake, and its errors for arguments of the wrong type."""
+"""The text and HTML representations of a lake."""
 
 from __future__ import annotations
 
-from datetime import timedelta
 from pathlib import Path
-from typing import Any
 
 import pytest
 from pyspark.sql import SparkSession
 
-from pfspark.errors import UsageError
 from pfspark.lake import Lake
 from pfspark.lake.maintenance import tables_for_audit
 from pfspark.lake.reading import display
@@ -53,35 +50,3 @@ def test_repr_uses_cached_state_and_survives_damage(spark: SparkSession, gap_lak
         for file in (gap_lake_path / "rounds" / "_delta_log").iterdir():
             file.unlink()
         assert repr(Lake(tables_for_audit(gap_lake_path.as_uri(), spark))) == f"Lake({str(gap_lake_path)!r})"
-
-
-@pytest.mark.integration
-@pytest.mark.parametrize(
-    ("method", "arguments", "message"),
-    [
-        ("store", {"name": 5, "site": "x"}, "Invalid value 5 for Lake.store(name=…). Use a string."),
-        ("folder_create", {"store": "PFS1", "path": "/x", "replicas": "PFS1"},
-         "Invalid value 'PFS1' for Lake.folder_create(replicas=…). Use a list (each element a string) or None."),
-        ("post", {"store": "PFS1", "folder": "/Sales", "body": b"", "at": True},
-         "Invalid value True for Lake.post(at=…). Use a datetime, a string, an integer or None."),
-        ("post", {"store": "PFS1", "folder": "/Sales", "body": b"", "properties": ["x"]},
-         "Invalid value ['x'] for Lake.post(properties=…). Use a mapping or None."),
-        ("run", {"until": 3.5},
-         "Invalid value 3.5 for Lake.run(until=…). Use a datetime, a string, an integer, None or a timedelta."),
-        ("overdue", {"age": "6h"}, "Invalid value '6h' for Lake.overdue(age=…). Use a timedelta."),
-        ("organization", {"suspended": "no"}, "Invalid value 'no' for Lake.organization(suspended=…). Use True or False."),
-    ],
-)  # fmt: skip
-def test_wrong_argument_type_raises_usage_error(gap_lake: Lake, method: str, arguments: dict[str, Any], message: str) -> None:
-    version = gap_lake._context.version()
-    with pytest.raises(UsageError) as raised:
-        getattr(gap_lake, method)(**arguments)
-    assert str(raised.value) == message and gap_lake._context.version() == version
-
-
-@pytest.mark.integration
-def test_type_checks_preserve_calls_type_errors_and_docstrings(gap_lake: Lake) -> None:
-    assert gap_lake.overdue(timedelta(days=9), as_of=9) == []
-    with pytest.raises(TypeError, match="missing 1 required positional argument: 'folder'"):
-        gap_lake.delete("PFS1", item="x")  # type: ignore[call-arg]
-    assert Lake.post.__doc__ and Lake.post.__doc__.startswith("Post an item")

@@ -487,7 +487,7 @@ def test_post_accepts_bytes_or_text(spark: SparkSession, gap_lake_path: Path) ->
         lake.post("PFS1", "/Sales", "Grüße", name="text")
         lake.post("PFS1", "/Sales", bytearray(b"\xff"), name="bytes")
         for wrong in (7, None, ["a"]):
-            with pytest.raises(UsageError, match=r"Invalid value .+ for Lake\.post\(body=…\)\. Use bytes or a string"):
+            with pytest.raises(UsageError, match=r"Invalid value .+ for Lake\.post\(body=…\)\. It must be a valid bytes"):
                 lake.post("PFS1", "/Sales", wrong)  # type: ignore[arg-type]
         with pytest.raises(UsageError, match="Use valid UTF-8 text"):
             lake.modify("PFS1", "/Sales", "text", "half \ud83d")

@@ -7,7 +7,7 @@ import os
 import sqlite3
 import time
 from collections import Counter
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
 from contextlib import closing
 from datetime import UTC, datetime
 from functools import partial
@@ -24,6 +24,7 @@ from pfspark.lake.editing.edits import check_edit, start_batch, submissions
 from pfspark.lake.folders import ensure_folders
 from pfspark.lake.importing.catching_up import require_caught_up
 from pfspark.lake.importing.mail_history import earlier_keys, stable_names
+from pfspark.lake.wrappers.type_checks import ListOf
 from pfspark.mail import mail_ids
 from pfspark.model.constants import Action
 from pfspark.model.paths import escape_name, slash_path
@@ -45,7 +46,7 @@ class Imports:
 
     def import_mail(
         self,
-        paths: str | os.PathLike[str] | Iterable[str | os.PathLike[str]],
+        paths: str | os.PathLike[str] | ListOf[str | os.PathLike[str]],
         store: str,
         folder: str,
         progress: Progress | None = None,

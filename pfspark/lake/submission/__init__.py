@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from pydantic import SkipValidation
 from pyspark.sql import DataFrame
 
 from pfspark.lake.context import LakeContext, When
@@ -20,7 +21,7 @@ class Submission:
 
     def submit(
         self,
-        df: DataFrame,
+        df: SkipValidation[DataFrame],  # its own check says how to convert another kind of DataFrame
         store: str,
         folder: str | None = None,
         *,

@@ -1,102 +1,72 @@
-"""Runtime type checks that reject a wrongly typed argument with a clear error before a method runs."""
+"""Reject an argument of the wrong type with a clear error before a method runs."""
 
 from __future__ import annotations
 
-import types
 from collections.abc import Callable, Iterable, Mapping
-from contextlib import suppress
-from datetime import datetime, timedelta
-from functools import cache, wraps
-from inspect import BoundArguments, Parameter, isfunction, signature
-from os import PathLike
-from typing import Any, TypeVar, Union, get_args, get_origin, get_type_hints
+from functools import wraps
+from inspect import getmembers, isfunction, signature
+from typing import Annotated, Any, TypeVar
+
+from pydantic import ConfigDict, PlainValidator, ValidationError, validate_call
+from pydantic_core import ErrorDetails, PydanticKnownError
 
 from pfspark.errors import UsageError
 from pfspark.model.units import short_repr
 
-T = TypeVar("T", bound=type)
-TYPE_DESCRIPTIONS = {
-    bool: "True or False", bytes: "bytes", datetime: "a datetime", int: "an integer", str: "a string", timedelta: "a timedelta",
-    type(None): "None",
-}  # fmt: skip
-COMPATIBLE_TYPES = {bytes: (bytes, bytearray, memoryview)}
+T = TypeVar("T")
+C = TypeVar("C", bound=type)
+
 MAX_VALUE_LENGTH = 60
+_CONFIG = ConfigDict(strict=True, arbitrary_types_allowed=True, defer_build=True)
+_LEFT_TO_METHOD = {
+    "missing_argument", "missing_keyword_only_argument", "multiple_argument_values", "unexpected_keyword_argument",
+    "unexpected_positional_argument", "string_unicode",
+}  # fmt: skip
+"""Python reports a wrong call as a TypeError, and each method decides about text that is not valid Unicode."""
 
 
-def type_checked(cls: T) -> T:
-    """Decorate a class so that its public instance methods raise UsageError for an argument of the wrong type.
+def _require_list(value: object) -> object:
+    if not isinstance(value, Iterable) or isinstance(value, str | bytes | Mapping):
+        raise PydanticKnownError("list_type")
+    return value
 
-    Only strings, bytes, integers, booleans, times and paths are checked, and whether a value is a list or a mapping.
-    """
-    methods = {name: member for each in reversed(cls.__mro__) for name, member in vars(each).items() if not name.startswith("_")}
-    for name, member in methods.items():
-        if isfunction(member):
-            setattr(cls, name, _checked(cls, member))
+
+ListOf = Annotated[Iterable[T], PlainValidator(_require_list)]
+"""An iterable argument. Pydantic's own `Iterable` would take a string for a list of its characters."""
+
+
+def type_checked(cls: C) -> C:
+    """Decorate a class so that its public instance methods raise UsageError for an argument of the wrong type."""
+    for name, method in getmembers(cls, isfunction):
+        if not name.startswith("_"):
+            setattr(cls, name, _checked(f"{cls.__name__}.{name}", method))
     return cls
 
 
-def _checked(cls: type, method: Callable[..., Any]) -> Callable[..., Any]:
-    """Wrap a method so that `check_arguments` runs before each call."""
-    method_signature = signature(method)
+def _checked(name: str, method: Callable[..., Any]) -> Callable[..., Any]:
+    # Pydantic passes on converted copies, so it calls a stand-in, and the method gets the caller's own values.
+    stand_in = wraps(method)(lambda *args, **kwargs: None)
+    stand_in.__annotations__ = method.__annotations__ | {"return": None}  # the result's type may be imported lazily
+    validate = validate_call(config=_CONFIG)(stand_in)
 
     @wraps(method)
     def checked(*args: Any, **kwargs: Any) -> Any:
-        with suppress(TypeError):  # the call below reports missing and unknown arguments
-            check_arguments(f"{cls.__name__}.{method.__name__}", method, method_signature.bind(*args, **kwargs))
+        try:
+            validate(*args, **kwargs)
+        except ValidationError as error:
+            if all(each["type"] not in _LEFT_TO_METHOD for each in error.errors()):
+                raise _usage_error(name, [*signature(method).parameters], error.errors()) from None
         return method(*args, **kwargs)
 
     return checked
 
 
-def check_arguments(name: str, function: Callable[..., Any], call: BoundArguments) -> None:
-    """Raise UsageError if an argument does not match its annotation, which is resolved in the module of `function`."""
-    for argument, value in call.arguments.items():
-        parameter = call.signature.parameters[argument]
-        if parameter.kind == Parameter.VAR_KEYWORD or not (expected := _annotated_type(function, parameter.annotation)):
-            continue
-        for each in value if parameter.kind == Parameter.VAR_POSITIONAL else (value,):
-            if not _matches(each, expected):
-                raise UsageError(
-                    f"Invalid value {short_repr(each, MAX_VALUE_LENGTH)} for {name}({argument}=…). Use {_describe(expected)}."
-                )
-
-
-@cache
-def _annotated_type(function: Callable[..., Any], annotation: object) -> Any:
-    """Return the type that an annotation names, or None if it is missing or the type is imported only for type checking."""
-    if annotation is not Parameter.empty:
-        with suppress(NameError):
-            return get_type_hints(types.SimpleNamespace(__annotations__={"type": annotation}), function.__globals__)["type"]
-    return None
-
-
-def _matches(value: Any, expected: Any) -> bool:
-    """Return whether a value has the annotated type. The elements of collections and unsupported types are not checked."""
-    origin, args = get_origin(expected), get_args(expected)
-    if origin in (Union, types.UnionType):
-        return any(_matches(value, each) for each in args)
-    if isinstance(origin, type) and issubclass(origin, Mapping):
-        return isinstance(value, Mapping)
-    if isinstance(origin, type) and issubclass(origin, PathLike):
-        return isinstance(value, PathLike)
-    if isinstance(origin, type) and issubclass(origin, Iterable):
-        return isinstance(value, Iterable) and not isinstance(value, str | bytes | Mapping)
-    if expected in TYPE_DESCRIPTIONS or expected is None:
-        kinds = COMPATIBLE_TYPES.get(expected, expected or type(None))
-        return isinstance(value, kinds) and (expected is bool or not isinstance(value, bool))
-    return True
-
-
-def _describe(expected: Any) -> str:
-    """Name a type annotation in words, for an error message."""
-    origin, args = get_origin(expected), get_args(expected)
-    if origin in (Union, types.UnionType):
-        *others, last = dict.fromkeys(map(_describe, args))
-        return f"{', '.join(others)} or {last}" if others else last
-    if isinstance(origin, type) and issubclass(origin, Mapping):
-        return "a mapping"
-    if isinstance(origin, type) and issubclass(origin, PathLike):
-        return "a path"
-    if isinstance(origin, type) and issubclass(origin, Iterable):
-        return f"a list (each element {_describe(args[0])})"
-    return TYPE_DESCRIPTIONS.get(expected or type(None), "another type")
+def _usage_error(name: str, parameters: list[str], errors: list[ErrorDetails]) -> UsageError:
+    """Describe one wrong value, which may be inside a mapping. Each alternative of a union has its own error."""
+    innermost = max(errors, key=lambda each: len(each["loc"]))
+    argument, value = innermost["loc"][0], innermost["input"]
+    alternatives = (each["msg"] for each in errors if each["loc"][0] == argument and each["input"] is value)
+    *others, last = dict.fromkeys(each.removeprefix("Input should be ") for each in alternatives)
+    expected = f"{', '.join(others)} or {last}" if others else last
+    parameter = parameters[argument] if isinstance(argument, int) else argument
+    return UsageError(f"Invalid value {short_repr(value, MAX_VALUE_LENGTH)} for {name}({parameter}=…). It must be {expected}.")
