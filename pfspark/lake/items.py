@@ -3,10 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from functools import partial
-from typing import TYPE_CHECKING
 
-from pfspark import aliases
 from pfspark.errors import UsageError
 from pfspark.lake.context import LakeContext, When
 from pfspark.lake.editing import copying
@@ -16,6 +13,8 @@ from pfspark.lake.reading.item_body import read_body
 from pfspark.model import edit_ids
 from pfspark.model.constants import Action
 from pfspark.query.items.item_lookup import ItemLookup
+
+Body = bytes | bytearray | memoryview | str
 
 
 class Items:
@@ -27,7 +26,7 @@ class Items:
         self,
         store: str,
         folder: str,
-        body: bytes | str,
+        body: Body,
         name: str | None = None,
         properties: Mapping[str, str] | None = None,
         *,
@@ -86,7 +85,7 @@ class Items:
         store: str,
         folder: str,
         item: str,
-        body: bytes | str,
+        body: Body,
         properties: Mapping[str, str] | None = None,
         *,
         org: str | None = None,
@@ -190,7 +189,7 @@ class Items:
         return [str(row["edit_id"]) for row in rows]
 
 
-def _body(body: bytes | str) -> bytes:
+def _body(body: Body) -> bytes:
     """Convert a body to bytes, encoding a string as UTF-8."""
     if not isinstance(body, str):
         return bytes(body)
@@ -198,7 +197,3 @@ def _body(body: bytes | str) -> bytes:
         return body.encode()
     except UnicodeEncodeError:
         raise UsageError(f"Cannot encode body {body[:60]!r} as UTF-8. Use valid UTF-8 text or bytes.") from None
-
-
-if not TYPE_CHECKING:
-    __getattr__ = partial(aliases.renamed, __name__)
