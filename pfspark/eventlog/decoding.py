@@ -2,22 +2,13 @@
 
 from __future__ import annotations
 
-import codecs
-
 from pfspark.errors import EventLogError, UsageError
+from pfspark.model import decoding
 
 EXPORT_HINT = (
     "Save the log as CSV or text in Event Viewer, or run `wevtutil qe Application /f:text /uni:true > log.txt` on the "
     "Exchange server. For a saved log, replace `Application` with `FILE.evtx /lf:true`. See `pfspark docs troubleshooting`."
 )
-# UTF-32 comes first because its little-endian mark starts with that of UTF-16.
-_BYTE_ORDER_MARKS = {
-    codecs.BOM_UTF32_LE: "utf-32",
-    codecs.BOM_UTF32_BE: "utf-32",
-    codecs.BOM_UTF16_LE: "utf-16",
-    codecs.BOM_UTF16_BE: "utf-16",
-    codecs.BOM_UTF8: "utf-8",
-}
 
 
 def decode(raw: bytes, encoding: str | None = None) -> tuple[str, list[str]]:
@@ -25,7 +16,7 @@ def decode(raw: bytes, encoding: str | None = None) -> tuple[str, list[str]]:
 
     Args:
         raw: The contents of the file.
-        encoding: A codec name or Windows code page number. A byte order mark takes precedence.
+        encoding: A codec name or Windows code page number. A log in Unicode is recognized without it.
 
     Returns:
         The text, and notices about an assumed encoding or replaced bytes.
@@ -38,28 +29,14 @@ def decode(raw: bytes, encoding: str | None = None) -> tuple[str, list[str]]:
         raise EventLogError(f"Cannot read a binary event log (.evtx or .evt). {EXPORT_HINT}")
     if encoding and encoding.isdigit():
         encoding = f"cp{encoding}"
-    marked = next((name for mark, name in _BYTE_ORDER_MARKS.items() if raw.startswith(mark)), None)
     try:
-        return _decode(raw, marked or encoding or _unmarked_utf16(raw))
+        text, codec, invalid_at = decoding.decode(raw, encoding or decoding.wide_codec(raw))
     except (LookupError, UnicodeError):
         raise UsageError(f"Unknown encoding {encoding!r}. Use a name such as cp1251, cp850 or utf-16-le.") from None
-
-
-def _decode(raw: bytes, encoding: str | None) -> tuple[str, list[str]]:
-    try:
-        return raw.decode(encoding or "utf-8"), []
-    except UnicodeDecodeError as error:
-        if encoding:
-            problem = f"Replaced bytes that are not valid {encoding}, first at offset {error.start}."
-        else:
-            problem = "The log is not UTF-8; assumed Windows-1252."
-        return raw.decode(encoding or "cp1252", "replace"), [f"{problem} If names look wrong, set --encoding, such as cp1251."]
-
-
-def _unmarked_utf16(raw: bytes) -> str | None:
-    """Detect UTF-16 without a byte order mark. Logs are mostly ASCII, so nearly every second byte is then zero."""
-    head = raw[:4096]
-    for start, name in enumerate(("utf-16-be", "utf-16-le")):
-        if head[start::2].count(0) > len(head) / 4:
-            return name
-    return None
+    if codec == decoding.WESTERN != encoding:
+        problem = "The log is not UTF-8; assumed Windows-1252."
+    elif invalid_at is not None:
+        problem = f"Replaced bytes that are not valid {codec}, first at offset {invalid_at}."
+    else:
+        return text, []
+    return text, [f"{problem} If names look wrong, set --encoding, such as cp1251."]

@@ -12,6 +12,8 @@ from itertools import groupby
 
 import webencodings
 
+from pfspark.model.decoding import JIS, decode, decode_as, wide_codec
+
 ENCODED_WORD = re.compile(r"=\?([^?]*)\?([qQbB])\?(.*?)\?=")
 CODE_PAGE = re.compile(r"^(?:windows|win|ms|cp|ibm|dos)[-_ ]?(?=\d+$)")
 JIS_ESCAPE = re.compile(rb"\x1b(?:\$[@B]|\([IJ])")
@@ -23,36 +25,35 @@ ALIASES = {
 """Labels found in mail that neither the WHATWG Encoding Standard nor every Python version knows."""
 SUPERSETS = {
     "ascii": "cp1252", "iso8859-1": "cp1252", "iso8859-9": "cp1254", "tis-620": "cp874", "gb2312": "gb18030", "gbk": "gb18030",
-    "big5": "big5hkscs", "shift_jis": "cp932", "euc_kr": "cp949", "iso2022_jp": "iso2022_jp_ext",
+    "big5": "big5hkscs", "shift_jis": "cp932", "euc_kr": "cp949", "iso2022_jp": JIS, "utf-16-le": "utf-16",
 }  # fmt: skip
 """The superset to use for each charset, because senders often use its extra characters under the smaller label."""
-EXTENSIONS = {"big5hkscs": "cp950", "euc_jp": "euc_jis_2004", "iso2022_jp_ext": "iso2022_jp_2004"}
-"""Fallback codecs for text that fails to decode. They add vendor characters such as circled digits but are not supersets."""
 NOT_CHARSETS = frozenset({"unicode-escape", "raw-unicode-escape", "punycode"})
 UNLABELLED = frozenset({"", "unknown", "unknown-8bit", "x-unknown", "x-user-defined", "default", "default_charset"})
 NOT_LIKE_ASCII = ("utf-16", "utf-32", "utf-7", "iso2022", "hz")
-"""The codecs whose text can be valid UTF-8 with another meaning."""
+"""The codecs in which ASCII bytes can have another meaning."""
+
+
+def wide_mail_codec(raw: bytes) -> str | None:
+    """Return the codec of mail that was saved as UTF-16 or UTF-32. Its first character is ASCII, and so has a zero byte."""
+    return wide_codec(raw) if b"\0" in raw[:4] else None
 
 
 def decode_body(data: bytes, label: str) -> str:
-    """Decode a text part. Labels are often wrong, so valid UTF-8 is read as such, as in `decode_raw`."""
-    codec = _codec(label) or ""
-    if codec.startswith(NOT_LIKE_ASCII):
-        return _decode(data, codec)
-    if codec == "utf-8" and not data.decode(errors="ignore").isascii():  # possibly damaged, but not in another charset
-        return _decode(data, codec)
-    return decode_raw(data, label).removeprefix("\ufeff")
+    """Decode a text part, whose label may be wrong."""
+    codec = _codec(label)
+    if data.isascii() and not (codec and codec.startswith(NOT_LIKE_ASCII)):
+        return decode_raw(data, label)
+    return decode(data, codec).text.removeprefix("\ufeff")
 
 
 def decode_raw(data: bytes, declared: str) -> str:
-    """Decode unlabelled bytes as UTF-8, else in the charset `declared` for the body, else as Windows-1252."""
+    """Decode unlabelled bytes. Unless they are Unicode, the charset `declared` for the body applies."""
     if data.isascii():
-        return _decode(data, "iso2022_jp_ext") if JIS_ESCAPE.search(data) else data.decode()
-    with suppress(UnicodeDecodeError):
-        return data.decode()
+        return decode_as(data, JIS).text if JIS_ESCAPE.search(data) else data.decode()
     codec = _codec(declared)
-    # These bytes are not UTF-8, and a header cannot be in UTF-16 or use the high bit in a 7-bit charset.
-    return _decode(data, "cp1252" if codec is None or codec.startswith(("utf", "iso2022")) else codec)
+    # A header cannot be in UTF-16, or use the high bit in a 7-bit charset.
+    return decode(data, None if codec is None or codec.startswith(("utf", "iso2022")) else codec).text
 
 
 def decode_words(text: str, declared: str) -> str:
@@ -66,7 +67,7 @@ def decode_words(text: str, declared: str) -> str:
     decoded = []
     for codec, chunks in groupby(_chunks(text), lambda chunk: chunk[0]):
         data = b"".join(data for _, data in chunks)
-        decoded.append(_decode(data, codec) if codec else decode_raw(data, declared))
+        decoded.append(decode_as(data, codec).text.replace("\ufeff", "") if codec else decode_raw(data, declared))
     return "".join(decoded)
 
 
@@ -101,15 +102,3 @@ def _codec(label: str) -> str | None:
             b"a".decode(codec, "replace")  # raises for codecs such as zip and idna
             return None if codec in NOT_CHARSETS else SUPERSETS.get(codec, codec)
     return None
-
-
-def _decode(data: bytes, codec: str) -> str:
-    if codec.startswith("utf-16") and data.startswith((codecs.BOM_UTF16_BE, codecs.BOM_UTF16_LE)):
-        codec = "utf-16"
-    text = data.decode(codec, "replace")
-    if "\ufffd" in text and codec in EXTENSIONS:
-        if codec == "iso2022_jp_ext":  # JIS X 0213 has NEC's symbols at the positions that Windows uses in JIS X 0208
-            data = data.replace(b"\x1b$B", b"\x1b$(Q")
-        with suppress(UnicodeDecodeError):
-            text = data.decode(EXTENSIONS[codec])
-    return text.replace("\ufeff", "")

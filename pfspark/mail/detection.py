@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import codecs
 import gzip
 import os
 import re
@@ -11,6 +10,7 @@ from contextlib import suppress
 from functools import partial
 
 from pfspark.mail import lookalikes
+from pfspark.mail.charsets import wide_mail_codec
 from pfspark.mail.files import Kind, Source
 from pfspark.mail.mbox import looks_like_mbox
 
@@ -117,8 +117,8 @@ def _conversion_hint(name: str, head: bytes) -> str:
         return ". Its first lines only resemble mail headers: if it is mail, add .eml to its name"
     if head.startswith(_ZIP) and (_ZIP_DOCUMENT_NAME.search(name) or head.startswith(_ZIP_DOCUMENT_MEMBERS, 30)):
         return ""
-    if head.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
-        return ". This is UTF-16 text: if it is mail, save it as UTF-8 first"
+    if codec := wide_mail_codec(head):
+        return f". This is {codec[:6].upper()} text: if it is mail, save it as UTF-8 first"
     archive = (
         "tar" if head[257:262] == b"ustar" else next((kind for magic, kind in _ARCHIVES.items() if head.startswith(magic)), "")
     )

@@ -6,7 +6,6 @@ their content. Any input therefore produces a result in linear time.
 
 from __future__ import annotations
 
-import codecs
 import logging
 import re
 from dataclasses import dataclass
@@ -16,9 +15,10 @@ from email.policy import compat32  # policy.default fails on `Message-ID: <[..@e
 from enum import StrEnum
 from typing import NamedTuple
 
-from pfspark.mail.charsets import decode_raw, decode_words
+from pfspark.mail.charsets import decode_raw, decode_words, wide_mail_codec
 from pfspark.mail.dates import YEARS as YEARS
 from pfspark.mail.dates import parse_date
+from pfspark.model.decoding import decode_as
 
 logger = logging.getLogger(__name__)
 
@@ -86,7 +86,7 @@ class Outline(NamedTuple):
     """The result of scanning a message.
 
     Attributes:
-        raw: The message, converted to UTF-8 if it was UTF-16.
+        raw: The message, converted to UTF-8 if it was UTF-16 or UTF-32.
         fields: The lower-case name and the value of each header, in order.
         headers: The first value of each header.
         charset: The label with which to decode 8-bit headers; it may be empty.
@@ -148,8 +148,8 @@ def read_headers(raw: bytes) -> tuple[ParsedHeaders, dict[bytes, bytes]]:
 def outline(raw: bytes) -> Outline:
     """Find the headers and parts of a message without decoding them. Malformed input may raise any exception."""
     size = len(raw)
-    if raw.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
-        raw = raw[:MAIL_BYTES].decode("utf-16", "replace").encode()
+    if codec := wide_mail_codec(raw):
+        raw = decode_as(raw[:MAIL_BYTES], codec).text.encode()
     preamble = PREAMBLE.match(raw, 0, HEADER_BYTES)
     start = preamble.end() if preamble else 0
     fields, complete = _fields(raw, start)

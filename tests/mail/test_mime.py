@@ -106,7 +106,8 @@ def test_irregular_lines_do_not_hide_headers(newline):
     for prefix in (BOM, b" ", newline * 3, BOM + newline, (ENVELOPE + newline) * 2, ENVELOPE + newline + BOM):
         assert parse_headers(prefix + mail) == EXPECTED, prefix
     assert parse_headers(mail.replace(b": ", b" \t: ")) == EXPECTED
-    assert parse_headers(mail.decode().encode("utf-16")) == EXPECTED
+    for codec in ("utf-16", "utf-16-le", "utf-16-be", "utf-32"):
+        assert parse_headers(mail.decode().encode(codec)) == EXPECTED, codec
 
 
 def test_headers_of_a_part_do_not_belong_to_the_message():
@@ -139,6 +140,8 @@ def test_charset_labels_with_text_split_at_every_byte(label, codec, text):
         ("Отчёт".encode("cp1251"), b"multipart/mixed; boundary=b\n\n--b\nContent-Type: text/plain; charset=cp1251", "Отчёт"),
         (b"B\xfcro", b"text/plain; charset=utf-8", "Büro"),
         (b"B\xfcro", b"text/plain; charset=zip", "Büro"),
+        (b"caf\xe9", b"text/plain", "café"),
+        (b"R\xe9union \xe0 10h", b"text/plain", "Réunion à 10h"),
         (b"\x1b$B-!H/Gd\x1b(B", b"text/plain", "①発売"),
         (b"=?iso-8859-1?q?B\xfcro_=E9?=", b"text/plain", "Büro é"),
         (b"=?utf-8?b?a?= =?utf-8?b?w6k?=", b"text/plain", "=?utf-8?b?a?= é"),

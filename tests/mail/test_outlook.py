@@ -129,11 +129,13 @@ def test_line_breaks_in_properties_do_not_add_headers(convert):
         ("ประชุม", "cp874", {"message_code_page": 874}),
         ("Отчёт", "cp1251", {"internet_code_page": 20866}),
         ("会議①", "cp932", {"internet_code_page": 50220}),
+        ("Отчёт", "utf-8", {"internet_code_page": 65001}),
+        ("précédentes", "cp1252", {"internet_code_page": 65001}),
         ("5 €", "cp1252", {}),
     ],
 )
 def test_code_pages_of_strings(convert, text, codec, declared):
-    value = Value(STRING8, text.encode(codec))
+    value = Value(STRING8, text.encode(codec) + b"\0")
     message = parse(convert(note(file(value), subject=value, body=value, **declared)))
     assert message["Subject"] == message.get_body().get_content() == message.get_payload(1).get_filename() == text
 

@@ -147,7 +147,7 @@ class Properties:
             declared = None  # the code page is wrong, so `decode_body` must detect the encoding
         if page and not codec(page) and not declared and not value.data.isascii():
             self.problems.append(f"the HTML body has the unknown code page {page}, so some characters may be wrong")
-        return decode_body(value.data, declared, self._pages(), self.problems).rstrip("\0")
+        return decode_body(value.data, declared, self._pages()[-1], self.problems).rstrip("\0")
 
     def _body_text(self, tag: Tag) -> str:
         value = self.get(tag)
@@ -157,7 +157,7 @@ class Properties:
         # A double-byte page can consume ASCII letters, so choosing UTF-8 instead would change the item's fingerprint.
         if value.type == UNICODE or pages[0] != UTF8 or pages[-1] in DOUBLE_BYTE or len(pages) == 1:
             return self.decode(value)
-        return decode_body(value.data, None, pages, self.problems).rstrip("\0")
+        return decode_body(value.data, None, pages[-1], self.problems).rstrip("\0")
 
     def _elements(self, key: Key) -> list[Value]:
         value = self.get(key)
