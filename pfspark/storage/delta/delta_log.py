@@ -13,14 +13,19 @@ import contextlib
 import json
 import os
 import re
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Mapping
 from functools import lru_cache
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 from urllib.parse import unquote
 
 from pfspark.storage.delta.fallback import attempt
 from pfspark.storage.sidecars.locks import UNKNOWN_VERSION
+
+if TYPE_CHECKING:
+    import pyarrow as pa
+
+T = TypeVar("T")
 
 LOG = "_delta_log"
 LAST_CHECKPOINT = "_last_checkpoint"
@@ -198,11 +203,9 @@ class Log:
     def data_files(self, version: int) -> dict[str, int]:
         """Return the size of each data file of a version, as far as the intact log files tell."""
         checkpoint = self.checkpoint_before(version)
-        files = {name: size for path in self.checkpoints.get(checkpoint, ()) for name, size in _checkpoint_files(path)}
+        files = {each["path"]: each["size"] for path in self.checkpoints.get(checkpoint, ()) for each in _checkpoint_files(path)}
         for commit in filter(None, map(self.commit, range(checkpoint + 1, version + 1))):
-            for name in commit.removed:
-                files.pop(name, None)
-            files |= commit.added
+            apply_commit(files, commit.removed, commit.added)
         return files
 
     def damaged_data_files(self, version: int) -> list[str]:
@@ -282,6 +285,24 @@ def parse_commit(text: bytes) -> dict[str, list[Any]] | None:
     return actions if is_complete else None
 
 
+def parse_checkpoint(rows: pa.Table) -> dict[str, list[Any]]:
+    """Return the actions in some columns of a checkpoint, as those of a commit that adds all its files. Raises ValueError."""
+    actions: dict[str, list[Any]] = {"add": [], "remove": []}
+    actions |= {name: rows[name].drop_null().to_pylist() for name in rows.column_names}
+    for added in actions["add"]:
+        if not (isinstance(added.get("path"), str) and isinstance(added.get("size"), int)):
+            raise ValueError("a file has no path or size")
+        added["path"] = unquote(added["path"])
+    return actions
+
+
+def apply_commit(files: dict[str, T], removed: Iterable[str], added: Mapping[str, T]) -> None:
+    """Advance a table's files by one commit. A file that the commit both removes and adds stays."""
+    for name in removed:
+        files.pop(name, None)
+    files |= added
+
+
 def commit_info(actions: Mapping[str, list[Any]]) -> Mapping[str, Any]:
     """Return the `commitInfo` of a parsed commit, which is optional."""
     return next(iter(actions["commitInfo"]), {})
@@ -318,9 +339,9 @@ def _lacks_rows(metrics: Mapping[str, Any], added: list[Any]) -> bool:
     return None not in rows and sum(rows) < int(metrics.get("numOutputRows", 0))
 
 
-def _checkpoint_files(path: Path) -> Iterator[tuple[str, int]]:
+def _checkpoint_files(path: Path) -> list[Any]:
     import pyarrow.parquet as pq
 
     with attempt("read the checkpoint", path), pq.ParquetFile(path, pre_buffer=False) as file:
-        for add in file.read(["add.path", "add.size"], use_threads=False)["add"].drop_null().to_pylist():
-            yield unquote(add["path"]), add["size"]
+        return parse_checkpoint(file.read(["add.path", "add.size"], use_threads=False))["add"]
+    return []

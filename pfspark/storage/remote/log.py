@@ -16,7 +16,6 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, NamedTuple, NoReturn
-from urllib.parse import unquote
 
 import pyarrow as pa
 
@@ -25,9 +24,11 @@ from pfspark.storage.delta.delta_log import (
     CHECKPOINT_INTERVAL,
     LAST_CHECKPOINT,
     LOG,
+    apply_commit,
     checkpoint_name,
     commit_info,
     commit_name,
+    parse_checkpoint,
     parse_commit,
 )
 from pfspark.storage.delta.fallback import attempt
@@ -184,9 +185,8 @@ class FollowedLog:
         """Return the table version that results from applying the file additions and removals of `commits` to `base`."""
         version, files = base, dict(base.files)
         for number, status, actions in commits:
-            for removed in actions["remove"]:
-                files.pop(removed["path"], None)
-            files |= {added["path"]: self._data_file(added) for added in actions["add"]}
+            added = {each["path"]: self._data_file(each) for each in actions["add"]}
+            apply_commit(files, (each["path"] for each in actions["remove"]), added)
             is_plain = version.is_plain and _is_plain(actions)
             metadata = object() if actions.get("metaData") else version.metadata
             version = TableVersion(number, status, files, is_plain, base.history, metadata, _history_entry(number, actions))
@@ -234,14 +234,7 @@ class FollowedLog:
             logger.info("Ignoring the checkpoint %s: %r", path, error)
             return None
         with attempt("read the checkpoint", path):
-            rows = pa.concat_tables(groups)
-            actions: dict[str, list[Any]] = {"add": [], "remove": []}
-            actions |= {name: rows[name].drop_null().to_pylist() for name in rows.column_names}
-            for added in actions["add"]:
-                if not (isinstance(added.get("path"), str) and isinstance(added.get("size"), int)):
-                    raise ValueError("a file has no path or size")
-                added["path"] = unquote(added["path"])
-            return self._replay(TableVersion(), [_Commit(number, status, actions)])
+            return self._replay(TableVersion(), [_Commit(number, status, parse_checkpoint(pa.concat_tables(groups)))])
         return None
 
 
