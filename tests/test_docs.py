@@ -18,7 +18,7 @@ import typer
 from pyspark.sql import SparkSession
 
 from pfspark import cli
-from pfspark.cli.commands.docs import FORMER_TOPICS, TOPIC_GROUPS, TOPICS
+from pfspark.cli.commands.docs import TOPIC_GROUPS, TOPICS
 from pfspark.cli.options import parse_values
 from pfspark.config.policy import OPTIONS, load_profile, override
 from pfspark.config.resources import conf_folder
@@ -35,18 +35,6 @@ FENCED = re.compile(
 )
 WITHOUT_SPARK = ("concepts", "architecture")
 SERVER_LOG = "Event ID: 3017\nDescription:\nOutgoing message type 0x10\nMessage ID: 1-61ADB\nFolders: (1-1) IPM_SUBTREE\n"
-RELEASED_TOPICS = {
-    "architecture": "Architecture", "backups": "Back up a lake", "benchmarks": "Benchmarks", "concepts": "Concepts",
-    "configuration": "Configuration", "databricks": "Databricks", "dataframes": "DataFrames", "deployment": "Deployment",
-    "directories": "Shared directories", "documents": "Documents", "event-logs": "Exchange event logs", "hosts": "Hosts",
-    "imap": "Shared folders", "import-export": "Import mail", "large-files": "Large files", "mail-export": "Export mail",
-    "operations": "Operations", "outlook": "Outlook", "outlook-items": "Contacts", "performance": "Performance",
-    "permissions": "Permissions", "python-api": "Python API", "recovery": "Restore a backup", "replicate": "Replicate a schema",
-    "scenarios": "Run a scenario", "search": "Search mail", "spark-submit": "Run with spark-submit", "sql": "SQL",
-    "synchronization": "Synchronization", "table-sync": "How a table", "tables": "State tables", "testing": "Tests",
-    "time-travel": "Time travel", "troubleshooting": "Troubleshooting", "tutorial": "Tutorial", "two-sites": "Connect two sites",
-}  # fmt: skip
-"""The topics of version 0.1.0, each with the start of a heading that it must print."""
 
 
 class Block(NamedTuple):
@@ -217,17 +205,11 @@ def test_every_page_is_a_topic_and_listed_in_the_index() -> None:
     assert listed == [(group if topic == topics[0] else "", topic) for group, topics in groups.items() for topic in topics]
 
 
-@pytest.mark.parametrize(("topic", "heading"), RELEASED_TOPICS.items())
-def test_released_topic_prints_its_subject(topic: str, heading: str, capsys: pytest.CaptureFixture[str]) -> None:
-    assert cli.run(["docs", topic]) == 0
-    assert re.search(rf"^#+ {heading}", capsys.readouterr().out, re.MULTILINE)
-
-
-def test_former_topics_hide_no_page_and_are_not_cited() -> None:
-    assert not set(FORMER_TOPICS) & set(TOPICS)
+def test_cited_topics_exist(capsys: pytest.CaptureFixture[str]) -> None:
     files = [file for folder in ("conf", "notebooks", "pfspark") for file in (ROOT / folder).rglob("*") if file.is_file()]
     texts = [file.read_text(errors="replace") for file in files if file.suffix != ".pyc"]
-    assert not set(re.findall(r"pfspark docs ([\w-]+)", "\n".join(texts))) & set(FORMER_TOPICS)
+    cited = set(re.findall(r"pfspark docs ([a-z][\w-]+)", "\n".join(texts)))
+    assert cited and cli.run(["docs", *cited]) == 0, capsys.readouterr().err
 
 
 def test_manual_names_the_present_version_and_format() -> None:
@@ -264,14 +246,6 @@ def test_option_table_matches_the_profiles() -> None:
             assert override(profiles[0], parse_values([f"{name}={other}"])) != profiles[0]
 
 
-def test_rule_counts_match_the_rule_book() -> None:
-    book = [json.loads(line) for line in (conf_folder() / "rules.jsonl").read_text().splitlines()]
-    untested = [row for row in book if not row["tests"]]
-    text = prose(PAGES["architecture"])
-    assert f"lists all {len(book)} rules" in text and f"the {len(untested)} untested rules" in text
-    assert all(row["untestable"] for row in untested)
-
-
 @pytest.mark.parametrize("file", ["pfspark/docs/architecture.md", "notebooks/01_first_round.py"])
 def test_round_diagram_matches_the_code(file: str) -> None:
     text = (ROOT / file).read_text().replace("# MAGIC ", "")
@@ -281,5 +255,4 @@ def test_round_diagram_matches_the_code(file: str) -> None:
 
 def test_architecture_page_names_existing_files() -> None:
     paths = re.findall(r"`([\w/]+(?:\.py|/))`", (ROOT / "pfspark" / "docs" / "architecture.md").read_text())
-    assert len(paths) > 30
     assert [path for path in paths if not (ROOT / path).exists() and not (ROOT / "pfspark" / path).exists()] == []

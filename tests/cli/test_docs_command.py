@@ -68,8 +68,8 @@ def test_terminal_lists_the_topics_by_group(capsys: pytest.CaptureFixture[str], 
 
 
 def test_topic_combines_with_tables_but_not_with_json(capsys: pytest.CaptureFixture[str]) -> None:
-    assert reference(capsys, "tables", "rounds") == reference(capsys, "tables") + reference(capsys, "rounds")
-    assert "Omit --json." in reference(capsys, "tables", "--json", code=2)
+    assert reference(capsys, "lake-tables", "rounds") == reference(capsys, "lake-tables") + reference(capsys, "rounds")
+    assert "Omit --json." in reference(capsys, "lake-tables", "--json", code=2)
 
 
 @pytest.mark.parametrize("file", GOLDEN, ids=lambda file: str(file.stem))

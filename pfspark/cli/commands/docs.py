@@ -31,24 +31,6 @@ TOPIC_GROUPS = {
 }
 """The pages in `pfspark/docs`, by the reader's task and in reading order."""
 TOPICS = tuple(topic for topics in TOPIC_GROUPS.values() for topic in topics)
-FORMER_TOPICS = {
-    "backups": "recovery",
-    "benchmarks": "performance",
-    "documents": "directories",
-    "event-logs": "troubleshooting",
-    "import-export": "mail-archives",
-    "large-files": "directories",
-    "mail-export": "mail-archives",
-    "outlook-items": "outlook",
-    "permissions": "directories",
-    "search": "mail-archives",
-    "spark-submit": "deployment",
-    "sql": "time-travel",
-    "synchronization": "directories",
-    "tables": "lake-tables",
-    "two-sites": "hosts",
-}
-"""Topics that keep working although their page was renamed or merged, and the page that each prints."""
 _GROUP_LINES = tuple(f"{group}: {', '.join(topics)}" for group, topics in TOPIC_GROUPS.items())
 TOPIC_LIST = f"The manual has these topics. {'. '.join(_GROUP_LINES)}."
 
@@ -86,7 +68,7 @@ def docs(
         if open_browser:
             typer.launch(str(start_page))
         return
-    names = [FORMER_TOPICS.get(name, name) for name in names or []]
+    names = names or []
     declarations = _select(names)
     for topic in dict.fromkeys(name for name in names if name in TOPICS):
         if json:
