@@ -81,7 +81,7 @@ def test_directory_that_cannot_be_closed_is_refused(monkeypatch):
 @needs_root
 def test_peer_of_the_guide_reads_the_lake_that_its_service_creates():
     """The peer logs in with another account, whose group is that of the service."""
-    guide = "\n".join(block.text for block in blocks("hosts"))
+    guide = "\n".join(block.text for block in blocks("two-machines"))
     [preparation] = re.findall(r"^install .* /srv/pfspark/lake", guide, re.MULTILINE)
     with temporary_home() as root:
         units.install(root)

@@ -44,7 +44,7 @@ def root():
 
 def follow_guide(root: Path) -> list[str]:
     """Run the guide's commands below `root`, and return the arguments with which the unit then starts pfspark."""
-    [commands] = (each.text for each in blocks("hosts") if "pfspark-replicate" in each.text)
+    [commands] = (each.text for each in blocks("two-machines") if "/srv/tables" in each.text)
     commands = re.sub(r" /(srv|etc)/", rf" {root}/\1/", re.sub(r"(?m)^systemctl .*", "", commands))
     commands = re.sub(r"(?<=[ :])pfspark(?=[ :])", str(units.ACCOUNT), commands).replace("staff", str(STAFF))
     (root / "etc/pfspark").mkdir(parents=True)
@@ -55,7 +55,7 @@ def follow_guide(root: Path) -> list[str]:
 
 def run_job(root: Path, *statements: str) -> None:
     """Run SQL as a member of `staff`, in a session with the setting that the guide asks for."""
-    [(name, value)] = re.findall(r"`(spark\.\S+umask-mode)=(\d+)`", PAGES["hosts"].read_text())
+    [(name, value)] = re.findall(r"`(spark\.\S+umask-mode)=(\d+)`", PAGES["two-machines"].read_text())
     settings = SHORT_LIVED | {name: value, "spark.driver.extraClassPath": f"{root}/opt/jars/*", "spark.sql.warehouse.dir": "/tmp"}
     arguments = shlex.join([*(part for each in settings.items() for part in ("--conf", "=".join(each))), "pyspark-shell"])
     account = ["setpriv", f"--reuid={ENGINEER}", f"--regid={ENGINEER}", f"--groups={STAFF}"]
