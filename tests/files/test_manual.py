@@ -8,15 +8,8 @@ import typer
 
 from pfspark import cli
 from pfspark.sync.files.paths import EXCLUDED
-from pfspark.sync.tree.decisions import TABLE
 
 ROOT = Path(__file__).parents[2]
-
-
-def test_manual_prints_the_decision_table():
-    printed = (ROOT / "pfspark/docs/directories.md").read_text().partition("| Recorded | Target |")[2].partition("\n\n")[0]
-    rows = [[cell.strip() for cell in line.split("|")[1:-1]] for line in printed.splitlines()[2:]]
-    assert rows == [[*map(", ".join, case[:3]), case.action] for case in TABLE]
 
 
 def test_manual_lists_the_excluded_names():

@@ -169,7 +169,7 @@ TABLE = (
     Case((Recorded.SYNCHRONIZED,), (), (Shown.UNCHANGED, Shown.PENDING, Shown.CHANGED, Shown.DELETED), SyncAction.MODIFY),
     Case((), (), (), SyncAction.POST),
 )
-"""The first row that matches decides. The manual prints it."""
+"""The first row that matches decides."""
 
 
 @rule(RECORDS)
