@@ -68,7 +68,7 @@ organization = {
 }
 lakes = {site: Lake.create(location, spark) for site, location in locations.items()}
 for site, lake in lakes.items():
-    lake.apply(organization, host=site)
+    lake.apply(organization, site=site)
 
 
 def replicate(*sites: str, rounds: bool = True) -> None:
@@ -120,7 +120,7 @@ apart
 
 def cnsets(title: str) -> dict[str, dict[str, str]]:
     """Plot and return the batches that each site has applied, and those that it knows to be missing."""
-    states = {site: lake.state(store=site, folder="/sales/products").first() for site, lake in lakes.items()}
+    states = {site: lake.state(folder="/sales/products").first() for site, lake in lakes.items()}
     applied, missing = ({site: cntext.parse(state[name]) for site, state in states.items()} for name in ("applied", "missing"))
     show(picture(applied, missing, title=title))
     return {site: {"applied": state["applied"], "missing": state["missing"]} for site, state in states.items()}
@@ -162,7 +162,7 @@ backfill_steps
 # COMMAND ----------
 
 merged = prices()
-conflicts = lakes["redmond"].row_conflicts("redmond", "/sales/products").toPandas()
+conflicts = lakes["redmond"].table_conflicts("products").toPandas()
 conflicts
 
 # COMMAND ----------

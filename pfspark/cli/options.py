@@ -37,7 +37,9 @@ ALLOW_AHEAD = ContextVar("ALLOW_AHEAD", default=False)
 """Whether `--ahead` was passed to allow times far in the future."""
 FormatOption = Annotated[Format | None, typer.Option("--format", help="Print JSON Lines, CSV or Parquet instead of a table.")]
 CommandT = TypeVar("CommandT", bound=Callable[..., object])
-Host = Annotated[str | None, typer.Option("--host", help="Which of the hosts in the organization file this lake is.")]
+Host = Annotated[
+    str | None, typer.Option("--host", "--site", help="The site of this lake, as the organization file names it under `hosts`.")
+]
 Json = Annotated[bool, typer.Option("--json", help="Print one JSON object per line.")]
 LakeName = Annotated[
     str | None, typer.Option("--lake", envvar="PFSPARK_LAKE", help="Lake directory or CATALOG.SCHEMA.", metavar="DIR")
@@ -52,6 +54,16 @@ Store = Annotated[
     str,
     typer.Option(
         "--store", envvar="PFSPARK_STORE", help="Store at which to perform the operation.", autocompletion=completion.stores
+    ),
+]
+StoreOrSite = Annotated[
+    str,
+    typer.Option(
+        "--store",
+        "--site",
+        envvar="PFSPARK_STORE",
+        help="Store at which to perform the operation. A site that declares no stores has one of its own name.",
+        autocompletion=completion.stores,
     ),
 ]
 Folder = Annotated[str, typer.Option("--folder", help="Folder path or ID.", autocompletion=completion.folders)]

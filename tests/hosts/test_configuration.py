@@ -7,6 +7,7 @@ import tomllib
 
 import pytest
 import tomlkit
+import typer
 
 from pfspark import cli
 from pfspark.errors import RefusedError, ScenarioError, UsageError
@@ -42,7 +43,7 @@ def test_init_prints_only_what_the_file_declares(tmp_path, capsys):
     def init(host, *options, **declared):
         hosts = {name: {"lake": f"file:{tmp_path / name}"} for name in ("eu", "us", "asia")}
         (file := tmp_path / "sites.toml").write_text(tomlkit.dumps({"profile": "modern", "hosts": hosts, **declared}))
-        assert cli.run(["init", "--from", str(file), "--host", host, *options]) == 0
+        assert cli.run(["init", "--from", str(file), "--site", host, *options]) == 0
         return capsys.readouterr()
 
     out, err = init("eu")
@@ -55,6 +56,25 @@ def test_init_prints_only_what_the_file_declares(tmp_path, capsys):
 
     out, _ = init("asia", stores={"A": {"host": "eu", "version": "2003"}, "B": {"host": "us"}, "C": {"host": "asia"}})
     assert "host eu, version 2003" in out and "version 2007" not in out and "site default" not in out
+
+
+@pytest.mark.parametrize(
+    ("command", "name"),
+    [("init", "host"), ("apply sites.toml", "host"), ("replicate sales", "store"), ("sync products --folder /p", "store")],
+)
+def test_site_is_a_spelling_of_host_or_store(command, name):
+    word, *arguments = command.split()
+    parse = typer.main.get_command(cli.app()).commands[word].make_context
+    assert [parse(word, [*arguments, option, "eu"]).params[name] for option in ("--site", f"--{name}")] == ["eu", "eu"]
+
+
+def test_site_names_the_lake_and_its_store(tmp_path, capsys):
+    where = f"file:{tmp_path / 'mounted elsewhere'}"
+    with Lake.create(where) as lake:
+        lake.apply({"hosts": {site: {"lake": f"file:{tmp_path / site}"} for site in ("eu", "us")}}, site="us")
+        assert [each["host"] for each in lake.hosts() if each["local"]] == ["us"]
+    assert cli.run(["folder", "delete", "/sales", "--site", "eu", "--lake", where]) == 1
+    assert "belongs to host eu" in capsys.readouterr().err
 
 
 def test_new_host_without_a_profile_is_modern_unless_its_peers_have_another(tmp_path):
@@ -109,6 +129,8 @@ def test_edit_at_another_hosts_store_names_that_host(tmp_path):
     [
         ({}, {"host": "pariss"}, UsageError, "Unknown host 'pariss'"),
         ({}, {"host": "paris"}, UsageError, "is declared for host redmond, not paris"),
+        ({}, {"site": "paris"}, UsageError, "is declared for host redmond, not paris"),
+        ({}, {"site": "redmond", "host": "paris"}, UsageError, "cannot be both site 'redmond' and host 'paris'"),
         ({"hosts": {}}, {"host": "redmond"}, UsageError, "No hosts are declared"),
         ({"hosts": {}}, {}, UsageError, "Store PFS1 has unknown host 'redmond'"),
         ({"stores": {"PFS1": {}, "PFS2": {"host": "paris"}}}, {}, UsageError, "Store PFS1 has no host"),

@@ -75,7 +75,7 @@ def init(
         _init_from(file, lake, org, host=host, rejoin=rejoin, json=json)
         return
     if host or rejoin:
-        raise UsageError("--host and --rejoin require an organization file that declares the hosts. Add --from FILE.")
+        raise UsageError("--site, --host and --rejoin require an organization file that declares the hosts. Add --from FILE.")
     where = options.require_lake(lake)
     org = DEFAULT_ORG if org is None else values.organization(org)  # validate before creating anything
     profile = DEFAULT_PROFILE if profile is None else profile

@@ -87,7 +87,7 @@ def move(
 @folder.command("delete")
 def delete(
     path: options.Path,
-    store: options.Store,
+    store: options.StoreOrSite,
     lake: options.LakeName = None,
     org: options.Org = None,
     now: options.Now = None,

@@ -38,7 +38,10 @@ def replicate(
     no_key: Annotated[list[str] | None, typer.Option(help="A table that gets no key. Repeatable.", metavar="TABLE")] = None,
     exclude: Annotated[list[str] | None, typer.Option(help="Leave out matching tables. Repeatable.", metavar="GLOB")] = None,
     table: Annotated[list[str] | None, typer.Option(help="Only matching tables. Repeatable.", metavar="GLOB")] = None,
-    store: Annotated[str | None, typer.Option(help="Store, if the lake has several.", show_default="the only one")] = None,
+    store: Annotated[
+        str | None,
+        typer.Option("--store", "--site", help="Name of this site's store, if the lake has several.", show_default="the only one"),
+    ] = None,
     folder: Annotated[
         str | None,
         typer.Option(help="Path under which all sites share the schema.", show_default="as before, or / and the schema's name"),

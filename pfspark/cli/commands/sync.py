@@ -27,7 +27,7 @@ def sync(
     target: Annotated[
         str, typer.Argument(help="Directory, table, or a mailbox such as imaps://ann@mail.example.org/Public.", metavar="TARGET")
     ],
-    store: options.Store, folder: options.Folder,
+    store: options.StoreOrSite, folder: options.Folder,
     kind: Annotated[str | None, typer.Option("--as", help="`table` if TARGET is a Delta table.", metavar="table")] = None,
     key: Annotated[list[str] | None, typer.Option(help="Key column of the table. Repeatable.", metavar="COLUMN")] = None,
     no_key: Annotated[bool, typer.Option("--no-key", help="The table has no key. Equal rows stay distinct.")] = False,

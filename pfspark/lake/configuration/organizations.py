@@ -58,6 +58,7 @@ class Organizations:
         at: When = None,
         host: str | None = None,
         rejoin: bool = False,
+        site: str | None = None,
     ) -> Plan:
         """Update an organization to match a declaration.
 
@@ -71,15 +72,19 @@ class Organizations:
             host: Which of the declared hosts this lake is. Defaults to the name that it already has, then to the host whose
                 `lake` is this location.
             rejoin: Replace the lost lake of that host. No folders are created; the replicas fill by backfill.
+            site: The same as `host`, for sites that each have one lake.
 
         Returns:
             The applied plan.
 
         Raises:
             ScenarioError: If the declaration is invalid.
-            UsageError: If `store` is unknown, or `prune` is set and no stores are declared.
+            UsageError: If `store` is unknown, `site` and `host` differ, or `prune` is set and no stores are declared.
             RefusedError: If the store would refuse a change.
         """
+        if site and host and site != host:
+            raise UsageError(f"This lake cannot be both site {site!r} and host {host!r}. Pass only one of them.")
+        host = site or host
         plan = plan_declaration(self._context, document, store=store, prune=prune, org=org, at=at, host=host, rejoin=rejoin)
         commit_plan(self._context, plan)
         return plan
