@@ -352,8 +352,8 @@ equal_everywhere? | boolean? | whether the replicas of all hosts are in sync, as
 kept? | bigint | number of released replicas that are not erased until a readable host has a copy of all their changes
 peers? | array<struct<host:string,reachable:boolean?,read_until:time?,lag_rounds:bigint?,lag_s:bigint?,awaited:boolean?,\
 error:string?>> | the other hosts that have a store in service or undelivered changes, as in `host` records
-sync_problems? | array<struct<sync:string,store:string,target:string,{_SYNC_PROBLEM}>> | the problems of this lake's syncs, as \
-in `sync_status` records; present if there are any. Users' files, mail or rows may then differ even if `equal` is true
+sync_problems? | array<struct<sync:string,store:string,target:string,folder:string,{_SYNC_PROBLEM}>> | the problems of this lake's \
+syncs, as in `sync_status` records; present if there are any. Users' files, mail or rows may then differ even if `equal` is true
 """),
         _record(
             "host", "a lake that runs some of an organization's stores", "host list", """
@@ -615,9 +615,10 @@ name | string | gauge name, such as pfspark_missing_numbers
 org | string? | organization name; null for a lake-wide gauge
 store | string? | store name; null if the gauge is not per store
 peer? | string | name of the other host; present if the gauge is per peer
-sync? | string | ID of the sync; present, like the next two keys, if the gauge is per problem of a sync
+sync? | string | ID of the sync; present, like the next two keys, if the gauge is per table or per problem of a sync
 target? | string | its directory, mailbox or table
-problem? | string | stopped, blocked, held or skipped
+folder? | string | path of its folder, which is the same at all sites
+problem? | string | stopped, blocked, held, skipped, differs or overdue; present if the gauge is per problem
 value | double | gauge value
 """),
         _record(

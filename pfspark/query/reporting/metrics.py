@@ -55,7 +55,8 @@ SYNC_GAUGES: Mapping[str, tuple[str, str]] = {
     "sync_problem_seconds": ("Age of that problem. Absent if the state of the syncs cannot be read.", "age_s"),
 }
 """The help text and the key of the problem's record for each gauge that exists while a sync has a problem."""
-SYNC_LABELS = ("org", "store", "sync", "target", "problem")
+SYNC_LABELS = ("org", "store", "sync", "target", "folder", "problem")
+"""`store`, `sync` and `target` differ between sites. The path of the `folder` is the same at all of them."""
 TABLE_GAUGES: Mapping[str, tuple[str, str]] = {
     "table_last_pass_seconds": ("Unix time of the table's last pass with work, or of the last sign of life.", "last_pass"),
     "table_rows": ("Number of rows in the table after that pass.", "rows"),

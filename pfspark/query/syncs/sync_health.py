@@ -32,6 +32,8 @@ MAX_SILENCE = timedelta(minutes=15)
 """How long a sync counts as running after its last sign of life."""
 SIGN_OF_LIFE = timedelta(hours=1)
 """How often `replicate` records that it has run, if nothing else has changed."""
+_SYNC_KEYS = ("sync", "store", "target", "folder")
+"""The keys with which one of the `problems` names its sync."""
 
 
 class Problem(StrEnum):
@@ -344,9 +346,9 @@ def problems(snapshot: Snapshot, org: str) -> list[JsonRecord]:
     try:
         syncs = records(snapshot, org)
     except LakeError as error:
-        unknown = dict.fromkeys(("sync", "store", "target"), "")
+        unknown = dict.fromkeys(_SYNC_KEYS, "")
         return [unknown | problem_record(Problem.BLOCKED, 1, None, f"The state of the syncs is unknown. {error}")]
-    return [{key: each[key] for key in ("sync", "store", "target")} | one for each in syncs for one in each["problems"]]
+    return [{key: each[key] for key in _SYNC_KEYS} | one for each in syncs for one in each["problems"]]
 
 
 def _problems(snapshot: Snapshot, health: Health, verified: Verified | None) -> Iterator[JsonRecord]:

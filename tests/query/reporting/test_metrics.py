@@ -7,10 +7,14 @@ import re
 import shutil
 import socket
 import urllib.request
+from collections.abc import Iterable
 from datetime import UTC, datetime, timedelta
+from operator import itemgetter
 from pathlib import Path
+from typing import Any
 
 import pytest
+import yaml
 from prometheus_client.parser import text_string_to_metric_families
 from pyspark.sql import SparkSession
 
@@ -18,11 +22,29 @@ from pfspark import cntext
 from pfspark.errors import UsageError
 from pfspark.lake import Lake
 from pfspark.query.reporting import overview
-from pfspark.query.reporting.metrics import GAUGES, PEER_GAUGES, STALE_AFTER, SYNC_GAUGES, TABLE_GAUGES, Metrics, samples
+from pfspark.query.reporting.metrics import (
+    GAUGES,
+    PEER_GAUGES,
+    STALE_AFTER,
+    SYNC_GAUGES,
+    SYNC_LABELS,
+    TABLE_GAUGES,
+    TABLE_LABELS,
+    Metrics,
+    samples,
+)
 from pfspark.replication.state import ReplicationState, times
 from tests.support.output_validation import assert_declared
 
 ROOT = Path(__file__).parents[3]
+PANELS = json.loads((ROOT / "conf/grafana.json").read_text())["panels"]
+ALERTS = yaml.safe_load((ROOT / "conf/alerts.yml").read_text())["groups"][0]["rules"]
+LABELS = {
+    **{name: labels for name, (_, labels) in GAUGES.items()},
+    **dict.fromkeys(PEER_GAUGES, ("org", "peer")),
+    **dict.fromkeys(SYNC_GAUGES, SYNC_LABELS),
+    **dict.fromkeys(TABLE_GAUGES, TABLE_LABELS),
+}
 Samples = dict[tuple[str, tuple[tuple[str, str], ...]], float]
 
 
@@ -103,12 +125,33 @@ def test_metrics_are_served_on_localhost(lake: Lake) -> None:
         metrics.serve(port)
 
 
-@pytest.mark.parametrize("file", ["alerts.yml", "grafana.json"])
-def test_alerts_and_dashboard_use_existing_gauges(file: str) -> None:
-    text = (ROOT / "conf" / file).read_text()
-    assert {name for name in re.findall(r"pfspark_(\w+)", text)} <= {*GAUGES, *PEER_GAUGES, *SYNC_GAUGES, *TABLE_GAUGES}
-    if file.endswith(".json"):
-        assert len(json.loads(text)["panels"]) == 7
+def gauges_in(expression: str) -> list[str]:
+    return re.findall(r"pfspark_(\w+)", expression)
+
+
+def assert_gauges_have(labels: Iterable[str], expression: str) -> None:
+    """Check that the gauges of a PromQL expression exist, and have these labels and those by which it selects or groups."""
+    groups = (name for names in re.findall(r"\bby \((.+?)\)", expression) for name in names.split(", "))
+    wanted = {*labels, *groups, *re.findall(r'(\w+)="', expression)}
+    assert gauges_in(expression), expression
+    assert all(wanted <= {*LABELS[name]} for name in gauges_in(expression)), expression
+
+
+@pytest.mark.parametrize("panel", PANELS, ids=itemgetter("title"))
+def test_panel_uses_existing_gauges_and_labels(panel: dict[str, Any]) -> None:
+    assert panel["targets"]
+    for target in panel["targets"]:
+        assert_gauges_have(re.findall(r"{{(\w+)}}", target["legendFormat"]), target["expr"])
+
+
+@pytest.mark.parametrize("alert", ALERTS, ids=itemgetter("alert"))
+def test_alert_uses_existing_gauges_and_labels(alert: dict[str, Any]) -> None:
+    assert_gauges_have(re.findall(r"\$labels\.(\w+)", alert["annotations"]["summary"]), alert["expr"])
+
+
+def test_dashboard_shows_each_gauge_of_a_table_by_its_folder() -> None:
+    targets = (target for panel in PANELS for target in panel["targets"] if "{{folder}}" in target["legendFormat"])
+    assert {name for target in targets for name in gauges_in(target["expr"])} >= {*TABLE_GAUGES, "sync_problems"}
 
 
 @pytest.mark.exhaustive
