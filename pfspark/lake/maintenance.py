@@ -94,7 +94,7 @@ class Maintenance:
 
         Args:
             now: Time of the round. Defaults to the system time.
-            progress: Called with a description of each step.
+            progress: Called with a description of each step. It starts with `skipped` if the step was left out.
             history: First change how long the lake retains past rounds, to at least two days. Older files are then deleted.
 
         Returns:

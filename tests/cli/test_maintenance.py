@@ -26,7 +26,7 @@ def test_maintenance_commands_json_output(run: Callable[..., str], partitioned_l
     loss, restored = run_json(*args, stderr="will be reapplied")
     assert (loss["kind"], loss["numbers"]) == ("loss", "PFS1:2-3")
     assert (restored["kind"], restored["what"], restored["turns"]) == ("round", "restored", {"main": f"{DAY}02:00:00Z"})
-    [counts] = run_json("maintain", "--now", f"{DAY}03:00:00Z", stderr="compacting")
+    [counts] = run_json("maintain", "--now", f"{DAY}03:00:00Z", stderr="")
     assert counts.pop("kind") == "maintain" and sum(counts.values()) > 0
     *checks, certificate = run_json("audit", stderr="round")
     assert {line["kind"] for line in checks} == {"check"} and certificate["kind"] == "certificate"

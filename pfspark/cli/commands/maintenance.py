@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from datetime import datetime
 from typing import TYPE_CHECKING, Annotated
 
@@ -153,14 +153,38 @@ def maintain(
         str | None, typer.Option(metavar="DURATION", help="Retain past rounds for this long from now on, such as 7d.")
     ] = None,
 ) -> None:
-    """Compact the tables and remove uncommitted and obsolete data.
+    """Compact the lake, and remove its obsolete records and expired data.
 
-    Run it once a day. It changes no store's content, but `trace` and `report` then show less detail about earlier rounds.
+    Run it once a day. It changes none of your tables, files or mail, but `trace` and `report` then show less detail about
+    earlier rounds. --json prints the number of rows removed from each of the lake's tables.
     """
     at, retained = options.parse_now(now), None if history is None else parse_duration(history)
     with options.open_lake(lake, "compacting", scans_lake=True) as opened:
-        removed = opened.maintain(at, lambda message: screen.note((message, "dim")), history=retained)
-        screen.print_counts("maintain", removed, json=json)
+        removed = opened.maintain(at, _note_if_skipped, history=retained)
+    if json:
+        screen.print_counts("maintain", removed)
+    else:
+        screen.print_line(_maintenance_summary(removed))
+
+
+def _note_if_skipped(step: str) -> None:
+    if step.startswith("skipped"):
+        screen.note((step, "yellow"))
+
+
+def _maintenance_summary(removed: Mapping[str, int]) -> str:
+    """Describe the rows that maintenance has removed from the lake's tables.
+
+    >>> _maintenance_summary({"content": 1, "state": 1200, "backfill": 34})
+    'Removed 1 expired piece of data and 1,234 obsolete records from the lake.'
+    >>> _maintenance_summary({})
+    'Removed nothing from the lake.'
+    """
+    bodies = removed.get("content", 0)
+    records = sum(removed.values()) - bodies
+    parts = [f"{counted(bodies, 'expired piece')} of data"] if bodies else []
+    parts += [counted(records, "obsolete record")] if records else []
+    return f"Removed {' and '.join(parts) or 'nothing'} from the lake."
 
 
 def _print_audit(checks: Sequence[JsonRecord], certificate: JsonRecord, *, json: bool) -> None:

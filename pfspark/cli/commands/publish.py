@@ -20,9 +20,10 @@ def publish(
     lake: options.LakeName = None,
     json: options.Json = False,
 ) -> None:
-    """Write the replicas, gaps, folders and hosts of the last round to ordinary Delta tables.
+    """Write the status of replication to ordinary Delta tables. This sends no data to other sites.
 
-    Plain SQL can read them with VERSION AS OF, TIMESTAMP AS OF and table_changes. See `pfspark docs time-travel`.
+    They have the row count, lag, conflicts and problem of each replicated table, and the replicas, gaps, folders and hosts of the
+    last round. Plain SQL can read them with VERSION AS OF, TIMESTAMP AS OF and table_changes. See `pfspark docs time-travel`.
     """
     with options.open_lake(lake, "publishing") as opened:
         options.require_persistent(opened, target)

@@ -51,7 +51,11 @@ def replicate(
     ] = None,
     delete: Annotated[
         bool | None,
-        typer.Option("--delete/--no-delete", help="Replicate deletions, or postpone them.", show_default="as before, or delete"),
+        typer.Option(
+            "--delete/--no-delete",
+            help="--no-delete postpones deletions, drops and most rebuilds. A later call with --delete carries them all out.",
+            show_default="as before, or delete",
+        ),
     ] = None,
     max_delete: Annotated[
         int | None,

@@ -74,7 +74,11 @@ def held(lake: options.LakeName = None, org: options.Org = None, json: options.J
 
 @syncs.command()
 def approve(list_id: ListId, lake: options.LakeName = None) -> None:
-    """Let the listed changes go ahead, as `pfspark syncs held` describes. The sync can keep running."""
+    """Let the listed changes go ahead, as `pfspark syncs held` describes. The sync can keep running.
+
+    This can delete or replace rows, files or mail at this site or at all sites. For a held replacement, this site's table is
+    replaced, and its changes that the replacement lacks are lost.
+    """
     with _opened(lake) as known:
         screen.note(f"Approved {_describe_list(known, list_id, known.approve(list_id))}. The sync's next pass carries that out.")
 

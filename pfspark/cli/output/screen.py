@@ -302,12 +302,9 @@ def _format_counts(amounts: Mapping[str, int] | None) -> str:
     return ", ".join(f"{amount:,} {name.removesuffix('s') if amount == 1 else name}" for name, amount in nonzero.items())
 
 
-def print_counts(kind: str, totals: Mapping[str, Any], *, json: bool) -> None:
-    """Print the counts that summarize an operation."""
-    if json:
-        print_json({"kind": kind, **totals})
-    else:
-        print_line(", ".join(f"{name}: {value}" for name, value in totals.items()))
+def print_counts(kind: str, totals: Mapping[str, Any]) -> None:
+    """Print the counts that summarize an operation, as a JSON record."""
+    print_json({"kind": kind, **totals})
 
 
 def print_edit_id(edit: str, *, json: bool) -> None:
