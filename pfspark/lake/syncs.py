@@ -8,6 +8,7 @@ from datetime import datetime
 from pfspark.errors import RefusedError, UsageError
 from pfspark.lake import Lake
 from pfspark.lake.switchover import sites_of
+from pfspark.model.command_lines import run
 from pfspark.model.output_schemas import JsonRecord
 from pfspark.query.json_records import format_time
 from pfspark.query.syncs import sync_health, table_overview, table_status
@@ -115,7 +116,7 @@ class Syncs:
         syncs = self._all()
         health = next((each for each in syncs if each.id == sync), None)
         if health is None:
-            raise UsageError(f"Unknown sync {sync!r}. Use an ID that `pfspark syncs list` shows.")
+            raise UsageError(f"Unknown sync {sync!r}. To see the IDs, {run('syncs', 'list', '--lake', self.where)}.")
         if sync_health.is_watching(self._snapshot, health):
             raise RefusedError(f"The sync of {health.target} is running (process {health.process}). Stop it first.")
         requests.discard(self._snapshot, health)
@@ -139,9 +140,8 @@ class Syncs:
             if listed_at := next((at for at in counts if _list_id(health, at) == list_id), None):
                 requests.submit(self._snapshot, health, command, listed_at)
                 return sum(count for at, count in counts.items() if at <= listed_at)
-        raise UsageError(
-            f"The list {list_id!r} is unknown or out of date. Run `pfspark syncs held`, and use the ID that it shows."
-        )
+        listing = run("syncs", "held", "--lake", self.where)
+        raise UsageError(f"The list {list_id!r} is unknown or out of date. To see the current IDs, {listing}.")
 
 
 def _list_id(health: Health, at: datetime) -> str:

@@ -352,8 +352,9 @@ equal_everywhere? | boolean? | whether the replicas of all hosts are in sync, as
 kept? | bigint | number of released replicas that are not erased until a readable host has a copy of all their changes
 peers? | array<struct<host:string,reachable:boolean?,read_until:time?,lag_rounds:bigint?,lag_s:bigint?,awaited:boolean?,\
 error:string?>> | the other hosts that have a store in service or undelivered changes, as in `host` records
-sync_problems? | array<struct<sync:string,store:string,target:string,folder:string,{_SYNC_PROBLEM}>> | the problems of this lake's \
-syncs, as in `sync_status` records; present if there are any. Users' files, mail or rows may then differ even if `equal` is true
+sync_problems? | array<struct<sync:string,store:string,target:string,folder:string,{_SYNC_PROBLEM}>> | the problems of this \
+lake's syncs, as in `sync_status` records; present if there are any. Users' files, mail or rows may then differ even if `equal` \
+is true
 """),
         _record(
             "host", "a lake that runs some of an organization's stores", "host list", """

@@ -210,7 +210,7 @@ class SnapshotReader(WithAliases):
             (org, message)
             for org in sorted(self.hosts)
             for peer in self.peer_records(org)
-            for message in peer_status.overdue(peer, age)
+            for message in peer_status.overdue(peer, age, self.snapshot.tables.where)
         )
         late_syncs = (
             (org, sync_health.describe(problem))

@@ -299,7 +299,7 @@ def test_status_check_reports_overdue_work(lake: str, capsys: pytest.CaptureFixt
         "main: PFS1 is missing 1 change in /Sales, the oldest since 2026-01-05T00:30:00Z",
         "main: 1 edit waiting, the oldest since 2026-01-05T00:31:00Z",
         "main: a round has been due since 2026-01-05T00:31:00Z",
-        "pfspark: 3 checks overdue by more than 6h. Run `pfspark why --all`.",
+        f"pfspark: 3 checks overdue by more than 6h. For the causes, run `pfspark why --all --lake {lake}`.",
     ])  # fmt: skip
     with Lake.open(lake, spark) as opened:
         last = opened.answers().snapshot.row.round

@@ -14,6 +14,7 @@ from pfspark.cli import completion, options
 from pfspark.cli.output import progress, screen
 from pfspark.cli.output.formatting import is_settled, needs_attention
 from pfspark.errors import UsageError, ViolationError
+from pfspark.model.command_lines import optional, run
 from pfspark.model.output_schemas import JsonRecord
 from pfspark.model.units import counted, parse_duration
 
@@ -82,7 +83,8 @@ def status(
     if overdue:
         for message in overdue:
             screen.note((message, "yellow"))
-        remedy = f"Run {'`pfspark syncs list` and ' if problems else ''}`pfspark why --all`."
+        explaining = [("syncs", "list"), ("why", "--all")] if problems else [("why", "--all")]
+        remedy = f"For the causes, {' and '.join(run(*each, *optional(lake=lake)) for each in explaining)}."
         raise ViolationError(f"{counted(len(overdue), 'check')} overdue by more than {max_age or '0m'}. {remedy}")
 
 

@@ -12,6 +12,7 @@ import typer
 from pfspark.cli import options
 from pfspark.cli.output import progress, screen
 from pfspark.errors import PfsparkError, UsageError, ViolationError
+from pfspark.model.command_lines import run
 from pfspark.model.output_schemas import JsonRecord
 from pfspark.model.units import counted, parse_duration
 
@@ -86,7 +87,8 @@ def audit(
     with options.open_lake(lake, "checking invariants", examine=True, scans_lake=True) as opened:
         from pfspark.lake.maintenance import apply_repairs, plan_repairs
 
-        checks, next_step = _audit(opened, when, peers=peers, json=json), "Run `pfspark log rounds` to see the write history."
+        checks, where = _audit(opened, when, peers=peers, json=json), opened._context.where
+        next_step = f"To see the write history, {run('log', 'rounds', '--lake', where)}."
         unchanged, planned = True, None
         while (plan or repair) and any(record["rows"] and record["id"] != PEERS for record in checks):
             unreadable = any(record["rows"] is None and record["id"] != PEERS for record in checks) or bool(checks[0]["rows"])
@@ -104,7 +106,7 @@ def audit(
             checks, unchanged, planned = _audit(opened, None, peers=peers, json=json), False, remedies
             if not unreadable:  # only damaged files can hide other findings
                 break
-    _report_findings(checks, "Nothing was changed. " if unchanged else "", next_step)
+    _report_findings(checks, "Nothing was changed. " if unchanged else "", next_step, where)
 
 
 def _audit(lake: Lake, when: int | datetime | None, *, peers: bool, json: bool) -> list[JsonRecord]:
@@ -114,14 +116,15 @@ def _audit(lake: Lake, when: int | datetime | None, *, peers: bool, json: bool) 
     return [record for record in records if record["kind"] == "check"]
 
 
-def _report_findings(checks: Sequence[JsonRecord], note: str, next_step: str) -> None:
+def _report_findings(checks: Sequence[JsonRecord], note: str, next_step: str, lake: str) -> None:
     """Raise an error if a check failed, or if a peer could not be compared."""
     if violated := [record for record in checks if record["rows"]]:
         if all(record["id"] == PEERS for record in violated):
             next_step = "To resolve the differences, see `pfspark docs hosts`."
         raise ViolationError(f"Invariants violated: {'; '.join(map(_describe_violation, violated))}. {note}{next_step}")
     if any(record["id"] == PEERS and record["rows"] is None for record in checks):
-        raise PfsparkError("This lake is intact, but a host could not be compared. Run `pfspark host list` to see the cause.")
+        listing = run("host", "list", "--lake", lake)
+        raise PfsparkError(f"This lake is intact, but a host could not be compared. To see the cause, {listing}.")
 
 
 @commands.command(rich_help_panel=PANEL)

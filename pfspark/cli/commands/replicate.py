@@ -40,7 +40,7 @@ def replicate(
     table: Annotated[list[str] | None, typer.Option(help="Only matching tables. Repeatable.", metavar="GLOB")] = None,
     store: Annotated[
         str | None,
-        typer.Option("--store", "--site", help="Name of this site's store, if the lake has several.", show_default="the only one"),
+        typer.Option("--store", "--site", help="This site's store, if the lake has several.", show_default="the only one"),
     ] = None,
     folder: Annotated[
         str | None,

@@ -14,6 +14,7 @@ from pfspark.cli import options
 from pfspark.cli.output import formatting, progress, screen
 from pfspark.cli.run_results import ResultsFile, record_results
 from pfspark.errors import PfsparkError, UsageError
+from pfspark.model import command_lines
 from pfspark.model.units import NOW, counted, parse_duration, show_span
 from pfspark.query.state import peer_status
 
@@ -145,11 +146,11 @@ def wait(at_most: Annotated[str, typer.Option(help="Maximum time to wait.")] = "
             pending := [each for each in status_records(context) if not each["equal"] or each["waiting"]]
         ) or context.config_errors:
             if time.monotonic() - started > seconds:
-                raise PfsparkError(_timeout_message(pending, at_most))
+                raise PfsparkError(_timeout_message(pending, at_most, context.where))
             time.sleep(1)
 
 
-def _timeout_message(pending: list[dict[str, Any]], at_most: str) -> str:
+def _timeout_message(pending: list[dict[str, Any]], at_most: str, lake: str) -> str:
     """Describe the status records that `wait` was waiting for, with the lag or error of each peer."""
     is_unknown = pending and all(peer_status.is_sync_unknown(record) and not record["waiting"] for record in pending)
     peers = (peer for record in pending for peer in record.get("peers", ()))
@@ -157,7 +158,7 @@ def _timeout_message(pending: list[dict[str, Any]], at_most: str) -> str:
         [
             f"Replicas are not {'known to be ' if is_unknown else ''}in sync after {at_most}.",
             *(peer["error"] or f"Host {peer['host']}: {peer_status.describe(peer)}." for peer in peers),
-            "Check `pfspark status` and `pfspark gaps`.",
+            f"For details, {command_lines.run('status', '--lake', lake)} and {command_lines.run('gaps', '--lake', lake)}.",
         ]
     )
 

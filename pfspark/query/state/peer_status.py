@@ -6,6 +6,7 @@ from collections.abc import Iterator, Mapping
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
+from pfspark.model.command_lines import run
 from pfspark.model.units import counted, show_span
 
 SYNC_UNKNOWN = "sync with other hosts unknown"
@@ -39,16 +40,18 @@ def describe(peer: Mapping[str, Any], *, is_in_sync: bool = False) -> str:
     return ", ".join([lag] * bool(peer["lag_rounds"]) + [outgoing] * bool(peer["awaited"])) or "no lag"
 
 
-def overdue(peer: Mapping[str, Any], age: timedelta) -> Iterator[str]:
-    """Yield the error of a `host` record, and a message for each direction in which messages have waited for `age`."""
+def overdue(peer: Mapping[str, Any], age: timedelta, lake: str) -> Iterator[str]:
+    """Yield the error of a `lake`'s `host` record, and a message for each direction in which messages have waited for `age`."""
     host = peer["host"]
     if peer["error"]:
         yield peer["error"]
     if peer["lag_rounds"] and peer["lag_s"] >= age.total_seconds():
         rounds = counted(peer["lag_rounds"], "round")
-        yield f"Host {host} has {rounds} that this lake has not pulled for {_span(peer['lag_s'])}. Run `pfspark run` here."
+        remedy = f"Check the schedule of `replicate` here, or {run('run', '--until', 'now', '--lake', lake)}."
+        yield f"Host {host} has {rounds} that this lake has not pulled for {_span(peer['lag_s'])}. {remedy}"
     if peer["awaited"] and not peer["error"] and peer["awaited_s"] >= age.total_seconds():
-        yield f"Host {host} has not pulled this lake's messages for {_span(peer['awaited_s'])}. Run `pfspark run` there."
+        remedy = "Check the schedule of `replicate` or `run` there."
+        yield f"Host {host} has not pulled this lake's messages for {_span(peer['awaited_s'])}. {remedy}"
 
 
 def _span(seconds: int) -> str:

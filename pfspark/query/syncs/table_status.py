@@ -84,7 +84,8 @@ def overdue(snapshot: Snapshot, state: ReplicationState, org: str, age: timedelt
         elif age and "last_pass" in each and "rows" not in each:
             silence = datetime.now(UTC) - datetime.fromisoformat(each["last_pass"])
             if silence > max(age, MIN_SILENCE):
-                remedy = f"Check its schedule. If it was retired, run `pfspark syncs forget {each['sync']}`."
+                forget = run("syncs", "forget", each["sync"], "--lake", snapshot.tables.where)
+                remedy = f"Check its schedule. If it was retired, {forget}."
                 yield f"{subject}: `replicate` has not run for {show_span(silence)}. {remedy}"
 
 

@@ -12,6 +12,7 @@ from pathlib import Path
 from pyspark.sql import functions as F
 
 from pfspark.errors import DamageError, LakeError
+from pfspark.model.command_lines import run
 from pfspark.spark.data.conversion import schema_of
 from pfspark.spark.data.relation import Relation
 from pfspark.spark.runtime.requirements import STRICT_READ
@@ -39,7 +40,8 @@ def apply(tables: Backend, writer: LedgerWriter, is_accepted: Callable[[FileRepa
     with append_lock(lake):
         repair = file_repair.plan(lake)
         if repair.row is None or not is_accepted(repair):
-            raise LakeError(f"The lake at {tables.where} has changed since the repair was planned. Run `pfspark audit` again.")
+            audit = run("audit", "--lake", tables.where)
+            raise LakeError(f"The lake at {tables.where} has changed since the repair was planned. To check it again, {audit}.")
         file_repair.apply(lake, repair)
         writer.forget_rounds(tables.log.version(LEDGER))
     return repair

@@ -14,6 +14,7 @@ from pyspark.sql import DataFrame
 from pyspark.sql import functions as F
 
 from pfspark.errors import DamageError, LakeError, NoLakeError, OtherWriterError
+from pfspark.model.command_lines import run
 from pfspark.model.constants import RoundKind
 from pfspark.spark.data.conversion import arrow_schema_of, to_arrow
 from pfspark.spark.data.relation import Columns, Condition
@@ -72,7 +73,8 @@ def last_row(tables: Backend, at_least: int | None = None) -> LedgerRow | None:
         if rows := tables.driver.arrow(LEDGER, keep=pc.field("round") == number):
             return _first(rows)
         if rows is not None:
-            raise DamageError(f"The ledger of {tables.where} is damaged at round {number}. Run `pfspark audit`.", LEDGER, LOG)
+            audit = run("audit", "--lake", tables.where)
+            raise DamageError(f"The ledger of {tables.where} is damaged at round {number}. To examine it, {audit}.", LEDGER, LOG)
     ledger = tables.reader.read_ledger()
     lowest = ledger.agg(F.max("round")).scalar() if at_least is None else F.lit(at_least)
     # The second query is for a ledger that has become shorter.

@@ -14,7 +14,7 @@ from typing import NoReturn, Protocol
 
 from pfspark.config.process import process_name
 from pfspark.errors import LakeError, OtherWriterError, PfsparkError, RefusedError
-from pfspark.model.command_lines import DECIDE
+from pfspark.model.command_lines import DECIDE, run
 from pfspark.model.constants import MappingKind
 from pfspark.model.schemas import IMAP_MAPPING
 from pfspark.query.syncs import sync_health
@@ -198,8 +198,8 @@ def delegate_reset(store: Store, name: str, options: Options, reports: Reports) 
             break
         if not is_awaited:
             raise RefusedError(
-                f"The running sync has stopped or got another request before it finished the {subject}. Check `pfspark status`, "
-                "and repeat the command."
+                f"The running sync has stopped or got another request before it finished the {subject}. Before you repeat the "
+                f"command, {run('status', '--lake', store.tables.where)}."
             )
     if health.reset.error:
         raise RefusedError(f"The running sync could not make the {subject}. {health.reset.error}")

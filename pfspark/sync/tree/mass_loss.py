@@ -9,6 +9,7 @@ from typing import NamedTuple
 from pyspark.sql import Column, DataFrame, Window
 from pyspark.sql import functions as F
 
+from pfspark.model.command_lines import run
 from pfspark.model.edit_ids import APPROVED_TAG, SYNC_DELETION_PREFIX
 from pfspark.model.output_schemas import JsonRecord
 from pfspark.model.units import counted
@@ -115,7 +116,8 @@ class Limit:
         sync = self._sync
         for row in limited:
             if amount := row["undecided"]:
-                notice = f"{counted(amount, 'deletion')} skipped, because {row['cause']}. {REMEDY}"
+                listing = run("syncs", "held", "--lake", sync.store.tables.where)
+                notice = f"{counted(amount, 'deletion')} skipped, because {row['cause']}. You can {listing} {REMEDY}"
                 sync.leave_out(sync.active[row["pair"]], notice, amount, is_lasting=True)
         held, rejected = ({self._units[row["pair"]] for row in limited if row[name]} for name in ("undecided", "rejected"))
         self.held_pairs = {id for id, unit in self._units.items() if unit in held}
