@@ -17,7 +17,6 @@ from pfspark.spark.data import limits
 from tests.support.documents import MTIME, contents, write_files
 from tests.support.hosts import START
 from tests.support.lakes import DAY
-from tests.support.selection import only
 
 TREE = {
     "Übersicht.txt": b"composed", "U\u0308bersicht.txt": b"decomposed", "readme": b"lower", "README": b"upper", "empty.bin": b"",
@@ -108,8 +107,9 @@ def test_delete_removes_only_the_items_of_files_that_are_gone(sales, tmp_path, r
     }  # fmt: skip
 
 
+@pytest.mark.exhaustive
 @pytest.mark.data_loss
-@pytest.mark.parametrize("with_rounds", only(True, among=[False, True]))
+@pytest.mark.parametrize("with_rounds", [False, True])
 def test_repeated_imports_follow_a_file(sales, tmp_path, with_rounds, caplog):
     """Each file has another history. The earlier imports are either ingested or still pending."""
     source, times = tmp_path / "source", (START + timedelta(minutes=minute) for minute in range(1, 60))

@@ -108,7 +108,7 @@ def assert_readable(lake, folder, files):
 @pytest.mark.parametrize(
     ("paris", "commit", "is_bulk"),
     [
-        ("directory", RECORD, False),
+        pytest.param("directory", RECORD, False, marks=pytest.mark.exhaustive),
         ("directory", DELETE, True),
         pytest.param("directory", DELETE, False, marks=pytest.mark.exhaustive),
         pytest.param("directory", CLEAR, False, marks=pytest.mark.exhaustive),

@@ -84,7 +84,7 @@ def test_pull_needs_only_read_access(spark, tmp_path, caplog, monkeypatch, reade
     assert host_warnings(caplog) == []
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 @pytest.mark.data_loss
 def test_host_in_a_catalog_pulls_and_is_pulled(two_hosts_template, spark, tmp_path, caplog, monkeypatch):
     """It compacts its ledger before the round, which the peer must not take for a rollback. The peer reads it as a share."""

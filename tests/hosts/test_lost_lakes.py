@@ -303,20 +303,24 @@ def superseded(two, rollback):
     return seen
 
 
+@pytest.mark.exhaustive
 def test_lake_rejoins_above_every_earlier_incarnation_without_a_peer(isolated_rejoins):
     incarnations = isolated_rejoins.incarnations
     assert incarnations == sorted({*incarnations})
     assert isolated_rejoins.applied == f"PFS1:1-2,{cntext.label('PFS1', incarnations[-1])}:1,PFS2:1-2"
 
 
+@pytest.mark.exhaustive
 def test_lake_that_rejoined_without_a_peer_gets_all_mail_back(isolated_rejoins):
     assert_all_hold(isolated_rejoins.holdings, BEFORE_THE_ROLLBACK)
 
 
+@pytest.mark.exhaustive
 def test_peer_warns_of_a_rollback(rollback):
     assert any("was rolled back" in message for message in rollback.warnings)
 
 
+@pytest.mark.exhaustive
 @pytest.mark.rule("R132")
 def test_rollback_is_noticed_before_a_number_is_reused(isolated_rejoins, rollback):
     assert rollback.requested == {HIERARCHY, "PFS1:1"}
@@ -324,18 +328,22 @@ def test_rollback_is_noticed_before_a_number_is_reused(isolated_rejoins, rollbac
     assert_consistent(*rollback.states)
 
 
+@pytest.mark.exhaustive
 def test_backup_older_than_the_rejoin_of_a_peer_is_accepted(rollback):
     assert rollback.errors == []
 
 
+@pytest.mark.exhaustive
 def test_rolled_back_lake_gets_all_mail_back_once(rollback):
     assert_all_hold(rollback.holdings, BEFORE_THE_ROLLBACK + named("after the rollback"))
 
 
+@pytest.mark.exhaustive
 def test_lake_rejoins_directly_above_the_incarnations_that_its_peer_knows(superseded):
     assert cntext.label("PFS1", superseded.old_incarnation + 1) in superseded.origins_at_paris
 
 
+@pytest.mark.exhaustive
 def test_superseded_lake_is_refused_until_it_is_back_in_place(superseded):
     assert superseded.errors_at_first == []
     [error] = superseded.errors_once_superseded
@@ -343,10 +351,12 @@ def test_superseded_lake_is_refused_until_it_is_back_in_place(superseded):
     assert superseded.errors_back_in_place == []
 
 
+@pytest.mark.exhaustive
 def test_superseded_lake_delivers_its_last_copy_once_it_is_back(superseded):
     assert_all_hold(superseded.holdings, BEFORE_THE_ROLLBACK + named("after the rollback", "last copy"))
 
 
+@pytest.mark.exhaustive
 def test_audit_passes_after_several_incarnations(superseded):
     assert superseded.failed_checks == set()
 

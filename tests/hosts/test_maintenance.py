@@ -81,6 +81,7 @@ def test_audit_needs_no_peer_and_states_its_scope(sites):
     }
 
 
+@pytest.mark.exhaustive
 def test_repair_fetches_a_damaged_body_once_a_peer_is_reachable(sites, caplog):
     path, paris = file_with_noise(sites, "paris"), sites["paris"]
     path.write_bytes(path.read_bytes().replace(NOISE[1_000:1_100], bytes(100)))

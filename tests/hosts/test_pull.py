@@ -115,6 +115,7 @@ def test_refused_bodies_are_backfilled_from_an_intact_copy(backfilled):
     assert_state_is_consistent(backfilled["tokyo"])
 
 
+@pytest.mark.exhaustive
 def test_first_site_warns_once_that_the_second_does_not_exist(spark, tmp_path, caplog):
     """`replicate` flushes before and after its passes. A flush that the user asks for warns again."""
     hosts = {name: {"lake": str(tmp_path / name)} for name in ("eu", "us")}

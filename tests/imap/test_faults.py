@@ -196,6 +196,7 @@ def test_read_only_mailbox_and_quota_of_dovecot_are_listed(lake):
         assert subjects(server) == {"": ["small"], "Closed": ["deleted"]}
 
 
+@pytest.mark.exhaustive
 def test_deleted_renamed_and_restored_mailboxes(lake, server, other, caplog):
     for name in ("Deleted/Child", "Posted", "Refilled", "Renamed", "Again", "Stays"):
         server.append(name, mail(name))
@@ -308,6 +309,7 @@ def test_watch_waits_for_the_server_and_adds_no_version_while_idle(lake, server,
     assert caplog.text.count("The sync keeps trying") == 1 and items(lake) == {"New": ["delivered"]}
 
 
+@pytest.mark.exhaustive
 def test_exclusions_moves_and_unseen_versions_lose_and_duplicate_nothing(lake, server, caplog):
     for mailbox, names in {
         "Removed": ["removed"],

@@ -134,6 +134,7 @@ def test_compaction_commits_are_not_read_as_user_changes(copy_new_lake: LakeCopi
         assert lake.round(next(minutes)).turns == {}
 
 
+@pytest.mark.exhaustive
 def test_interrupted_maintenance_is_rolled_back_or_retried(
     copy_one_round_lake: LakeCopier, spark: SparkSession, as_shipped: None
 ) -> None:

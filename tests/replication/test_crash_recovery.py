@@ -257,7 +257,7 @@ def interrupted_lake(new_lake_path: Path, spark: SparkSession, tmp_path_factory:
         return copy_and_run(new_lake_path, tmp_path_factory.mktemp("interrupted") / "lake", spark, prepare)
 
 
-@pytest.fixture(scope="module", params=only("halfway", among=["halfway", "at every commit"]))
+@pytest.fixture(scope="module", params=["halfway", "at every commit"])
 def retried(
     request: pytest.FixtureRequest, interrupted_lake: Path, spark: SparkSession, tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[Lake]:
@@ -283,6 +283,7 @@ def test_post_commits_its_body_before_its_edit(copy_new_lake: LakeCopier, spark:
     assert points == COMMANDS[post]
 
 
+@pytest.mark.exhaustive
 @pytest.mark.data_loss
 def test_interrupted_post_can_be_retried(retried: Lake) -> None:
     """A retry with the same edit ID is ingested once."""
@@ -291,6 +292,7 @@ def test_interrupted_post_can_be_retried(retried: Lake) -> None:
     assert retried.table("changes").where("edit_id = 'mine'").count() == 1
 
 
+@pytest.mark.exhaustive
 @pytest.mark.data_loss
 def test_interrupted_command_can_be_retried(retried: Lake) -> None:
     """Each command has its effect exactly once, at every store."""
@@ -303,6 +305,7 @@ def test_interrupted_command_can_be_retried(retried: Lake) -> None:
     assert sorted(each for each in items if each[1] in replicas) == [("PFS1", "/Old recovered", "old", False), *in_sales]
 
 
+@pytest.mark.exhaustive
 @pytest.mark.data_loss
 def test_lake_converges_and_passes_the_audit_after_retried_commands(retried: Lake) -> None:
     assert retried.status()["converged"]

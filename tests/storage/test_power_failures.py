@@ -130,7 +130,7 @@ def body(text):
 
 
 @pytest.mark.data_loss
-@pytest.mark.parametrize("writer", ["delta-rs", "Spark"])
+@pytest.mark.parametrize("writer", ["delta-rs", pytest.param("Spark", marks=pytest.mark.exhaustive)])
 def test_incomplete_checkpoint_and_checksums_are_set_aside(writer, spark, tmp_path):
     tables = Tables.create(spark, tmp_path / "lake")
     tables.settings.update("content", {"delta.checkpointInterval": "1"})
