@@ -11,7 +11,10 @@ it had appended a visit. EU holds `rebuilt`, `overwritten` and `dropped`, and ha
 last call. US holds the replacement of `replaced`, in which it has edited row 0.
 
 In `golden_pruned`, EU has deleted four rows of each table, updated the others and pruned the former versions. US has not pulled
-any of that.
+any of that. Its manifests have the formats 1 and 2.
+
+In `golden_rebuilt`, EU has dropped `orders` and created it again, and has overwritten `visits`, which has no key. US has not
+pulled these two change sets, whose manifests have format 3.
 """
 
 import json
@@ -23,10 +26,11 @@ import pytest
 
 from pfspark import Lake
 from pfspark.lake.syncs import Syncs
-from tests.support import golden_holds, golden_pruned, golden_schemas, golden_tables, processes
+from tests.support import golden_holds, golden_pruned, golden_rebuilt, golden_schemas, golden_tables, processes
 from tests.support.golden_holds import LARGE, LIMIT, LONG_VALUE
 from tests.support.golden_schemas import golden_schema
 from tests.support.golden_tables import RELEASE, golden_host, unpack
+from tests.support.selection import only
 from tests.support.syncs import held, problems
 from tests.support.table_sync import checksums, commits
 
@@ -202,8 +206,8 @@ def test_property_that_only_an_earlier_release_has_copied_is_no_part_of_the_defi
         assert properties() == before and before.keys() > {"delta.checkpointInterval", "delta.parquet.compression.codec"}
 
 
-@pytest.mark.exhaustive
-@pytest.mark.parametrize("is_rejoined", [False, True])
+@pytest.mark.integration
+@pytest.mark.parametrize("is_rejoined", only(False, among=[False, True]))
 def test_tables_of_an_earlier_release_get_equal_checksums_and_recover_without_its_notes(spark, tmp_path, is_rejoined):
     unpack(tmp_path, golden_pruned.ARCHIVE)
     if is_rejoined:
@@ -220,6 +224,16 @@ def test_tables_of_an_earlier_release_get_equal_checksums_and_recover_without_it
         assert all(values(site, name) == expected for site in (eu, us) for name in golden_pruned.TABLES)
         ours, theirs = (checksums(site.lake) for site in (eu, us))
         assert len(ours) == 2 and all(each.is_comparable(theirs[folder]) and each.rows == 7 for folder, each in ours.items())
+
+
+@pytest.mark.integration
+def test_rebuild_and_overwrite_that_an_earlier_release_has_sent_arrive_as_their_difference(spark, tmp_path):
+    unpack(tmp_path, golden_rebuilt.ARCHIVE)
+    with golden_schema(spark, tmp_path, "us") as us:
+        assert us.replicate() == {name: {"rows_written": 1, "rows_removed": 1} for name in golden_rebuilt.TABLES}
+        assert us.problems == {}
+        for name in golden_rebuilt.TABLES:
+            assert sorted(spark.table(f"{us.name}.{name}").collect()) == [*golden_rebuilt.REBUILT.items()]
 
 
 @pytest.fixture
