@@ -38,7 +38,10 @@ def replicate(
     no_key: Annotated[list[str] | None, typer.Option(help="A table that gets no key. Repeatable.", metavar="TABLE")] = None,
     exclude: Annotated[list[str] | None, typer.Option(help="Leave out matching tables. Repeatable.", metavar="GLOB")] = None,
     table: Annotated[list[str] | None, typer.Option(help="Only matching tables. Repeatable.", metavar="GLOB")] = None,
-    store: Annotated[str | None, typer.Option(help="Store, if the lake has several.", show_default="the only one")] = None,
+    store: Annotated[
+        str | None,
+        typer.Option("--store", "--site", help="This site's store, if the lake has several.", show_default="the only one"),
+    ] = None,
     folder: Annotated[
         str | None,
         typer.Option(help="Path under which all sites share the schema.", show_default="as before, or / and the schema's name"),
@@ -48,7 +51,11 @@ def replicate(
     ] = None,
     delete: Annotated[
         bool | None,
-        typer.Option("--delete/--no-delete", help="Replicate deletions, or postpone them.", show_default="as before, or delete"),
+        typer.Option(
+            "--delete/--no-delete",
+            help="--no-delete postpones deletions, drops and most rebuilds. A later call with --delete carries them all out.",
+            show_default="as before, or delete",
+        ),
     ] = None,
     max_delete: Annotated[
         int | None,
