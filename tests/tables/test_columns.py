@@ -13,12 +13,14 @@ from tests.support.thresholds import at_any_size
 pytestmark = pytest.mark.data_loss
 
 
-def refusal(copy, root, **options):
-    """Return the message of a pass that is refused and changes nothing but the health of the sync."""
+def refusal(copy, root, *, notes_rebuild=False, **options):
+    """Return the message of a pass that is refused, and stores only the health of the sync and any unsent rebuild."""
     before = commits(root)
     with pytest.raises(RefusedError) as raised:
         copy.sync(**options)
-    assert [file.parents[1].name for file in commits(root) ^ before] in ([], ["imap_mapping"])
+    others = sorted(file.parents[1].name for file in commits(root) ^ before)
+    noted = ["table_records"] if notes_rebuild else []
+    assert others in (noted, ["imap_mapping", *noted])
     return str(raised.value)
 
 
@@ -53,7 +55,7 @@ def test_each_refusal_has_a_remedy_that_works(pair, tmp_path):
         (["CREATE OR REPLACE TABLE $t USING delta AS SELECT 1 AS id, 2 AS v"], "column v has the types INT and STRING"),
     ):
         a.sql(MAPPING, *statements)
-        message = refusal(a, tmp_path, delete=False)
+        message = refusal(a, tmp_path, notes_rebuild="REPLACE" in statements[0], delete=False)
         assert cause in message
         a.sql(re.search(r"`(RESTORE .* \d+)`", message)[1])
         assert a.sync() == {"known": 10}

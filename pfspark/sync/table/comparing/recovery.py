@@ -15,6 +15,7 @@ from pfspark.rules.row_decisions import ROWS
 from pfspark.rules.row_instances import Candidates
 from pfspark.spark.data.conversion import struct
 from pfspark.spark.data.relation import Relation
+from pfspark.sync.table.comparing.lost_rows import NO_KEYS
 from pfspark.sync.table.comparing.user_changes import changed_keys
 from pfspark.sync.table.delta.fallbacks import try_read
 from pfspark.sync.table.delta.keyless import read_multiset
@@ -27,7 +28,6 @@ from pfspark.sync.table.state.commit_notes import CommitNote
 
 MAX_COMPARED_SPANS = 8
 """The most series of users' commits for which a table without a feed is read twice each."""
-_NO_KEYS = Relation.empty(struct("key string"))
 
 
 def without_withdrawn(plan: Plan, records: Relation, versions: Relation) -> Relation:
@@ -132,14 +132,14 @@ def _edited_keys(plan: Plan, unsent: UnsentCommits) -> Relation | None:
     evaluator, key, (table, commits) = plan.observed.lookup.evaluator, plan.columns.key, unsent
     consequence = f"Taking every differing row of {table.name.shown} for an edit, because its history cannot be read"
     if not commits:
-        return _NO_KEYS
+        return NO_KEYS
     if not any(each.bypasses_feed for each in commits):
         listed = try_read(lambda: changed_keys(plan.observed, table, key, commits), consequence)
         if listed is not None:
-            return listed.select(_NO_KEYS.columns)
+            return listed.select(NO_KEYS.columns)
 
     def read() -> Relation:
-        edited = _NO_KEYS
+        edited = NO_KEYS
         for span in unsent.spans:
             before, after = (_rows_at(table, key, each) for each in span)
             edited = edited.union(evaluator.run(row_recovery.changed_keys(after, before=before)))
