@@ -5,7 +5,7 @@ from pathlib import Path
 
 from pfspark import sync
 
-PHYSICAL = {"declared_schema", "declared_rows", "projection", "projection_of", "logged_schema", "column_metadata"}
+PHYSICAL = {"declared_rows", "projection", "projection_of", "logged_schema", "column_metadata"}
 ROOT = Path(sync.__file__).parent
 
 

@@ -71,7 +71,7 @@ def of_table(table: UserTable) -> Iterator[Constraint]:
     A CHAR column needs its exact length, because it pads a shorter value.
     """
     yield from of_layout(Layout(properties=table.detail.properties))
-    for field in table.declared_schema:
+    for field in table.projection.fields:
         value = column(field.name)
         for path, condition, is_in_collection in nested_nulls.requirements(field, value):
             removal = None if is_in_collection else f"ALTER COLUMN {identifier(*path)} DROP NOT NULL"

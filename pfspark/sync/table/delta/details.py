@@ -28,6 +28,7 @@ class Detail(BaseModel, frozen=True):
 
     That statement takes no version, so it can describe another one than the pass reads. It may select a method or a session, but
     must never decide which rows the table has. A state keeps it, so it has only the `properties` that Delta or a sync interprets.
+    The rest of the code has no other source of a table's CHECK constraints, partitioning and clustering.
     """
 
     id: str

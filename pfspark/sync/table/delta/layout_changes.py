@@ -118,7 +118,7 @@ def removals(table: UserTable, current: Layout, wanted: Layout) -> Iterator[Layo
             else f"UNSET TBLPROPERTIES ({literal(name)})"
         )
         yield LayoutChange(f"property {name}", f"the removal of {name}", [clause])
-    for field in table.declared_schema:
+    for field in table.projection.fields:
         here, there, altering = current.of_column(field.name), wanted.of_column(field.name), f"ALTER COLUMN {column(field.name)}"
         if here.is_required and not there.is_required:
             # A column that is required but nullable has a CHECK constraint in place of NOT NULL.
@@ -144,7 +144,7 @@ def _additions(table: UserTable, current: Layout, wanted: Layout) -> Iterator[La
         yield LayoutChange("comment", "its comment", [f"SET {table_properties({'comment': wanted.comment or ''})}"])
     if current.parts().get("arrangement") != wanted.parts().get("arrangement") and not wanted.partition_columns:
         yield LayoutChange("arrangement", "its clustering", [clustering_clause(wanted, table.schema)])
-    for field in table.declared_schema:
+    for field in table.projection.fields:
         here, there, name = current.of_column(field.name), wanted.of_column(field.name), column(field.name)
         if (here.comment or "") != (there.comment or ""):
             clause = f"ALTER COLUMN {name} COMMENT {literal(there.comment or '')}"
@@ -160,8 +160,8 @@ def _additions(table: UserTable, current: Layout, wanted: Layout) -> Iterator[La
 
 def _moves(table: UserTable, wanted: Layout, schema: StructType) -> Iterator[LayoutChange]:
     """Yield the changes that reorder the table's columns as in `schema`, with the VOID columns where `wanted` has them."""
-    names = [each for each in wanted.column_names(schema) if each in table.declared_schema.names]
-    present = [each for each in table.declared_schema.names if each in names]
+    names = [each for each in wanted.column_names(schema) if each in table.projection.fields.names]
+    present = [each for each in table.projection.fields.names if each in names]
     for index, name in enumerate(names):
         if present[index] != name:
             present.insert(index, present.pop(present.index(name)))
@@ -172,7 +172,7 @@ def _moves(table: UserTable, wanted: Layout, schema: StructType) -> Iterator[Lay
 def _impossible(table: UserTable, current: Layout, wanted: Layout) -> Iterator[str]:
     """Yield a description of each part of `wanted` that the table lacks, and that no ALTER statement can add."""
     for name in wanted.void_columns:
-        if not columns.field_named(table.declared_schema, name):
+        if not columns.field_named(table.projection.fields, name):
             yield f"the column {name} (this Spark does not store the type VOID)"
     for name, each in wanted.columns.items():
         if each.generated and not current.of_column(name).generated:

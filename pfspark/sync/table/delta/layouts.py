@@ -169,7 +169,7 @@ def is_constraint(name: str) -> bool:
 def read_layout(table: UserTable) -> Layout:
     """Return the layout of a table. An identity column counts as a plain one, because a copy must take the source's values."""
     # Only the Delta log shows the expressions of generated columns. `logged` is None if the log's files cannot be read.
-    logged, detail, declared = log_files.column_metadata(table), table.detail, table.declared_schema
+    logged, detail, declared = log_files.column_metadata(table), table.detail, table.projection.fields
     of_columns = {
         field.name.lower(): ColumnLayout(
             comment=field.metadata.get("comment") or None,  # a statement removes a comment by making it empty

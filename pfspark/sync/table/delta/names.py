@@ -7,13 +7,14 @@ from dataclasses import dataclass
 from typing import TypeVar
 
 from pyspark.errors import PySparkException
-from pyspark.sql import SparkSession
+from pyspark.sql import DataFrame, SparkSession
 
 from pfspark.errors import UsageError
 from pfspark.spark.runtime.quiet_logging import suppress_error_logs
 from pfspark.storage import locations
 from pfspark.storage.delta.quoting import identifier
 from pfspark.storage.failures import is_missing
+from pfspark.sync.table.delta.projection import Projection
 
 Result = TypeVar("Result")
 _VIEW = ("EXPECT_TABLE_NOT_VIEW", "DELTA_UNSUPPORTED_DESCRIBE_DETAIL_VIEW")
@@ -31,11 +32,18 @@ class NotDeltaError(UsageError):
 
 @dataclass(frozen=True)
 class TableName:
-    """A table as the user has named it (`shown`), and in `sql`. `path` is None if it is in a catalog."""
+    """A table as the user has named it (`shown`), and in `sql`. `path` is None if it is in a catalog.
+
+    Every view of the table is opened from this, so it also selects the columns that they show.
+    """
 
     shown: str
     sql: str
     path: str | None
+
+    def projection_of(self, rows: DataFrame) -> Projection:
+        """Return the replicated columns among those of the table's own rows, in any version."""
+        return Projection(rows.schema)
 
     def has_parent(self, spark: SparkSession) -> bool:
         """Return whether its schema or local directory exists. Without that, a missing table may only be unmounted."""

@@ -22,19 +22,23 @@ _CHAR = re.compile(r"\bchar\(")
 
 @dataclass(frozen=True)
 class Projection:
-    """The replicated columns among those that one version of a table has `declared`."""
+    """The replicated columns of one version of a table.
 
-    declared: StructType
+    Attributes:
+        fields: These as the table declares them, with nullability, collations and metadata. Its layout is read from them too.
+    """
+
+    fields: StructType
 
     @cached_property
     def schema(self) -> StructType:
-        """The replicated columns, as a portable schema."""
-        return columns.portable(self.declared)
+        """The portable schema of the `fields`."""
+        return columns.portable(self.fields)
 
     @property
     def padded_columns(self) -> dict[str, str]:
         """The declared type of each column that has CHAR values, which Spark pads when it reads them."""
-        types = {name.lower(): columns.declared_type(self.declared[name]) for name in self.schema.names}
+        types = {name.lower(): columns.declared_type(self.fields[name]) for name in self.schema.names}
         return {name: each for name, each in types.items() if _CHAR.search(each)}
 
     def values(self, rows: DataFrame, *others: str) -> DataFrame:
@@ -50,7 +54,7 @@ class Projection:
 
         Spark does not pad CHAR values in every statement.
         """
-        declared = self.declared[name]
+        declared = self.fields[name]
         has_void_fields = any(isinstance(kind, NullType) for _, kind in columns.nested_fields(declared.dataType))
         has_padding = _CHAR.search(with_lengths := columns.declared_type(declared))
         if not (has_padding or has_void_fields):
@@ -65,5 +69,5 @@ class Projection:
         their distinct values for equal. A statement that gives the table an `alias` passes that.
         """
         identifying = (name for name in self.schema.names if name.lower() in key or not key)
-        exact = (name for name in identifying if columns.is_compared_exactly(self.declared[name]))
+        exact = (name for name in identifying if columns.is_compared_exactly(self.fields[name]))
         return keys.condition({name.lower(): column(*alias, name) for name in exact})

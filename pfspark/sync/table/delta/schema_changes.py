@@ -72,7 +72,7 @@ def widening_prerequisites(table: UserTable, changes: Iterable[Difference]) -> I
 
 def statements_for(table: UserTable, changes: Iterable[Difference]) -> list[str]:
     """Return the statements that widen columns, followed by those that add columns. A void column gets the new one's type."""
-    void = {(each.name.lower(),) for each in table.declared_schema if isinstance(each.dataType, T.NullType)}
+    void = {(each.name.lower(),) for each in table.projection.fields if isinstance(each.dataType, T.NullType)}
     changes = (each._replace(is_added=False) if tuple(map(str.lower, each.path)) in void else each for each in changes)
     return [each.statement(table.name.sql) for each in sorted(changes, key=lambda each: each.is_added)]
 

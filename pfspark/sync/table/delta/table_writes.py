@@ -166,7 +166,7 @@ def _merge_statement(table: UserTable, writes: Writes, view: str, narrowing: Seq
 def _new_values(table: UserTable) -> list[str]:
     """Return SQL for the value that each replicated column gets from the source of a MERGE."""
     return [
-        nested_nulls.as_declared(f"source.{value}", table.declared_schema[name].dataType)
+        nested_nulls.as_declared(f"source.{value}", table.projection.fields[name].dataType)
         for value, name in zip(columns.value_names(table.schema), table.schema.names, strict=True)
     ]
 
@@ -191,7 +191,7 @@ def _same_key(table: UserTable, identity: RowIdentity, targets: Sequence[str]) -
     """
     if not identity.key_fields:
         return f"{identity.hash} = source.expected"
-    if not all(columns.is_compared_exactly(table.declared_schema[each.name]) for each in identity.key_fields.values()):
+    if not all(columns.is_compared_exactly(table.projection.fields[each.name]) for each in identity.key_fields.values()):
         return f"{identity.key} = source.key"
     values = columns.value_names(table.schema)
     return " AND ".join(f"{targets[index]} = source.{values[index]}" for index in identity.key_fields)
@@ -204,7 +204,8 @@ def _partition_conditions(table: UserTable, writes: Writes) -> list[str]:
     usable, or if the keys are in too many partitions.
     """
     names = dict(zip(table.schema.names, columns.value_names(table.schema), strict=True))
-    usable = [each for each in table.detail.partition_columns if columns.is_compared_exactly(table.declared_schema[each])]
+    replicated = (each for each in table.detail.partition_columns if each in names)
+    usable = [each for each in replicated if columns.is_compared_exactly(table.projection.fields[each])]
     if not usable:
         return []
     literals = [f"{columns.as_literal(names[each], table.schema[each].dataType)} AS {names[each]}" for each in usable]
@@ -238,7 +239,7 @@ def latest_rows(table: UserTable, condition: str = "true") -> DataFrame:
     Raise TableChangedError if its columns have changed since `table` was opened.
     """
     rows = connect.statement(table.spark, f"SELECT * FROM {table.name.sql}")
-    if table.projection_of(rows).schema != table.schema:
+    if table.name.projection_of(rows).schema != table.schema:
         raise TableChangedError
     return table.projection.values(rows.where(condition))
 

@@ -172,19 +172,10 @@ class UserTable:
     def _snapshot(self) -> DataFrame:
         return self.declared_rows(self.commit.version)
 
-    @property
-    def declared_schema(self) -> StructType:
-        """The columns as the table declares them, with nullability, collations and metadata."""
-        return self._snapshot.schema
-
-    def projection_of(self, rows: DataFrame) -> Projection:
-        """Return the replicated columns of the `declared_rows` of any version."""
-        return Projection(rows.schema)
-
     @cached_property
     def projection(self) -> Projection:
         """The replicated columns as of `commit`."""
-        return self.projection_of(self._snapshot)
+        return self.name.projection_of(self._snapshot)
 
     @property
     def schema(self) -> StructType:

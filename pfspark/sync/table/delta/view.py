@@ -61,7 +61,7 @@ class TableView(UserTable):
         try:
             with suppress_error_logs():
                 located = self.declared_rows().selectExpr("*", split)
-                if len(located.columns) == len({*self.declared_schema.names, _FILE}):
+                if len(located.columns) == len({*self.declared_rows().columns, _FILE}):
                     return self.projection.values(located, f"{_FILE} AS {PART}")
         except AnalysisException as error:
             logger.info("The batches of %s ignore the borders of its files: %s", self.name.shown, short_cause(error))
@@ -69,18 +69,18 @@ class TableView(UserTable):
 
     def rows_as(self, schema: StructType, version: int | None = None) -> DataFrame:
         """Return the rows of a version, by default that of `commit`, in the `value_names` of a wider portable schema."""
-        projection = self.projection_of(rows := self.declared_rows(version))
+        projection = self.name.projection_of(rows := self.declared_rows(version))
         return projection.values(rows).selectExpr(*columns.converted_values(projection.schema, schema))
 
     def hashed_rows(self, key: Sequence[str], version: int | None = None) -> DataFrame:
         """Return the encoded `key` and the `hash` of each row in a version, by default that of `commit`."""
-        projection = self.projection_of(rows := self.declared_rows(version))
+        projection = self.name.projection_of(rows := self.declared_rows(version))
         identity = RowIdentity(projection.schema, key)
         return projection.values(rows).selectExpr(f"{identity.key} AS key", f"{identity.hash} AS hash")
 
     def hashes(self, version: int | None = None, keys: KeyFilter = ALL_KEYS, key: Sequence[str] = ()) -> DataFrame:
         """Return the `hash` of the rows in a version, by default that of `commit`, whose `key` a filter accepts."""
-        projection = self.projection_of(rows := self.declared_rows(version))
+        projection = self.name.projection_of(rows := self.declared_rows(version))
         accepted = projection.values(rows.where(projection.condition(keys, key)))
         return accepted.selectExpr(f"{RowIdentity(projection.schema, ()).hash} AS hash")
 
