@@ -50,16 +50,14 @@ def _table_position(plan: Plan, decisions: Decisions, held: Held, tally: Tally) 
     """Return the version of the table that the pass has read, and what it leaves unsent of that."""
     last, table = plan.observed.state, plan.observed.table
     position = TablePosition(
-        columns=(table.schema if table else plan.columns.schema).jsonValue(),
+        columns=plan.columns.schema.jsonValue(),
         key=plan.columns.key,
         marker=last.table.marker if last else None,
-        detail=table.detail if table else None,
-        padded_columns=table.padded_columns if table else None,
         removed_edits=removed_edits.after_pass(plan, decisions),
         has_lost_rows=held.has_lost_rows and tally.waiting[Wait.SEND] > 0,
         unsent_rebuild=_unsent_rebuild(plan.observed.rebuild, held, tally),
     )
-    return position.at_commit(table, table.commit) if table else position
+    return position.as_read(table) if table else position
 
 
 def _folder_position(plan: Plan, cursors: dict[str, int]) -> FolderPosition:

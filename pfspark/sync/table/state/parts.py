@@ -120,6 +120,14 @@ class TablePosition:
         """The parsed `columns`."""
         return columns.parsed(self.columns)
 
+    def as_read(self, table: TableView) -> Self:
+        """Return this position with all that it keeps of a view whose rows a pass has read."""
+        return replace(self, padded_columns=table.padded_columns).with_definition_of(table).at_commit(table, table.commit)
+
+    def with_definition_of(self, table: TableView) -> Self:
+        """Return this position with a table's columns and properties, which `known_table` gives to the next pass."""
+        return replace(self, columns=table.schema.jsonValue(), detail=table.detail)
+
     def at_commit(self, table: TableView, commit: Commit) -> Self:
         """Return this position moved to one of its table's commits.
 

@@ -129,7 +129,7 @@ class State:
 
     def with_definition_of(self, table: TableView) -> State:
         """Return this state with a table's columns and properties."""
-        return replace(self, table=replace(self.table, columns=table.schema.jsonValue(), detail=table.detail))
+        return replace(self, table=self.table.with_definition_of(table))
 
     def before_any_commit(self) -> State:
         """Return this state for a new table, all of whose rows must be compared with the records."""
