@@ -220,7 +220,8 @@ def test_former_and_unfilled_tables_replace_nothing_and_a_lost_reseed_stops_noth
         settle(us, eu)
         assert (eu.problems.keys(), eu.held(), us.held().get("former")) == ({"unfilled", "restored"}, {}, ["the former table"])
         assert (us["unfilled"].rows(), us["restored"].values()[0]) == ([(0, "old"), (1, "old"), (2, "old")], "old")
-        "contested" in us.held() and us.decide(contested="approve")
+        assert us.held()["contested"] == ["the reseeded table"]
+        us.decide(contested="approve")
         us.replicate()
         assert us["contested"].rows() == eu["contested"].rows()
 
