@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import logging
 import os
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Mapping
 from datetime import timedelta
 from typing import Any, Literal
 
 from pfspark.errors import UsageError
 from pfspark.lake.context import LakeContext
+from pfspark.lake.wrappers.type_checks import ListOf
 from pfspark.model.command_lines import optional
 from pfspark.model.units import parse_wait
 from pfspark.storage import locations
@@ -27,9 +28,9 @@ class Replicate:
         self,
         schema: str | os.PathLike[str],
         *,
-        keys: Mapping[str, str | Iterable[str] | bool] | None = None,
-        exclude: str | Iterable[str] = (),
-        tables: str | Iterable[str] = (),
+        keys: Mapping[str, str | ListOf[str] | bool] | None = None,
+        exclude: str | ListOf[str] = (),
+        tables: str | ListOf[str] = (),
         store: str | None = None,
         folder: str | None = None,
         direction: str | None = None,

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
 from datetime import timedelta
 from typing import TYPE_CHECKING
 
 from pfspark.lake.context import LakeContext
+from pfspark.lake.wrappers.type_checks import ListOf
 from pfspark.model.output_schemas import JsonRecord
 from pfspark.model.units import parse_wait, unknown_name
 
@@ -22,9 +23,9 @@ class Switchover:
 
     def wait_for_tables(
         self,
-        tables: str | os.PathLike[str] | Iterable[str | os.PathLike[str]] | None = None,
+        tables: str | os.PathLike[str] | ListOf[str | os.PathLike[str]] | None = None,
         *,
-        sites: str | Iterable[str] | None = None,
+        sites: str | ListOf[str] | None = None,
         at_most: timedelta | str = timedelta(hours=1),
         org: str | None = None,
         progress: Callable[[int, int], object] | None = None,

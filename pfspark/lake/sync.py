@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from importlib.util import find_spec
 from typing import TYPE_CHECKING
 
@@ -13,6 +13,7 @@ from pfspark.documents.walking import Tree, root_error
 from pfspark.errors import ImapError
 from pfspark.lake.conflicts import list_conflicts
 from pfspark.lake.context import LakeContext
+from pfspark.lake.wrappers.type_checks import ListOf
 from pfspark.model.command_lines import optional
 from pfspark.storage import locations
 from pfspark.sync.control.options import Counts, Options, Reports, patterns
@@ -33,7 +34,7 @@ class Sync:
         folder: str,
         *,
         direction: str = "pull",
-        exclude: str | Iterable[str] = (),
+        exclude: str | ListOf[str] = (),
         delete: bool = False,
         max_delete: int | None = None,
         ca_file: str | os.PathLike[str] | None = None,
@@ -111,7 +112,7 @@ class Sync:
         folder: str,
         *,
         direction: str = "pull",
-        exclude: str | Iterable[str] = (),
+        exclude: str | ListOf[str] = (),
         delete: bool = False,
         max_delete: int | None = None,
         dry_run: bool = False,
@@ -183,7 +184,7 @@ class Sync:
         store: str,
         folder: str,
         *,
-        key: str | Iterable[str] | bool | None = None,
+        key: str | ListOf[str] | bool | None = None,
         direction: str = "pull",
         delete: bool = False,
         max_delete: int | None = None,
