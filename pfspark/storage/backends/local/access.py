@@ -14,13 +14,11 @@ from pfspark.storage.delta.delta_log import LOG
 class LocalAccess(Access):
     """The access that the modes, groups and ACLs of the directories give."""
 
-    def __init__(self, location: DirectoryLocation) -> None:
-        super().__init__(location)
-        self._directory = location
+    _location: DirectoryLocation
 
     def permitted_bits(self, copy: Path) -> int:
         """Return the mode bits with which a copy admits nobody whom the lake's directories keep out."""
-        root = self._directory.path
+        root = self._location.path
         return file_modes.permitted_bits(copy, [root, *table_directories(root)])
 
     def restrict_to(self, source: Access) -> bool:
@@ -29,7 +27,7 @@ class LocalAccess(Access):
         Raises:
             RefusedError: If the directory admits more users, and its mode cannot be changed.
         """
-        root = self._directory.path
+        root = self._location.path
         permitted = source.permitted_bits(root)
         if not file_modes.restrict(root, permitted):
             raise RefusedError(

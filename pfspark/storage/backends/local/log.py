@@ -24,49 +24,46 @@ class LocalLog(SparkLog):
 
     lookup_cost = LookupCost.LISTING
     reuses_versions = True
-
-    def __init__(self, location: DirectoryLocation) -> None:
-        super().__init__(location)
-        self._directory = location
+    _location: DirectoryLocation
 
     def change_marker(self, name: str) -> object:
         """Return a value that changes with each commit to a table, or None without delta-rs."""
-        if (table_dir := self._directory.delta_rs_path(name)) is None:
+        if (table_dir := self._location.delta_rs_path(name)) is None:
             return None
         number = delta_log.latest_version(table_dir)
         return None if number is None else (number, delta_rs_cache.fingerprint(table_dir, number))
 
     def version(self, table: str) -> int:
         """Return the latest version of a table. Raise `DamageError` if it has no log."""
-        newest = delta_log.latest_version(self._directory.path / table)
+        newest = delta_log.latest_version(self._location.path / table)
         if newest is None:
-            raise damage_error(table, self._directory.where, LOG)
+            raise damage_error(table, self._location.where, LOG)
         return newest
 
     def _combines_lookups(self) -> bool:
         return False
 
     def _read_last_commits(self, name: str, count: int) -> Sequence[Commit]:
-        logged = delta_rs.commits(table_dir, count) if (table_dir := self._directory.delta_rs_path(name)) else None
+        logged = delta_rs.commits(table_dir, count) if (table_dir := self._location.delta_rs_path(name)) else None
         return super()._read_last_commits(name, count) if logged is None else logged
 
     def properties(self, name: str) -> dict[str, str]:
         """Return the properties of a table. Raise `LakeError` if neither delta-rs nor Spark can read it."""
-        if table_dir := self._directory.delta_rs_path(name):
+        if table_dir := self._location.delta_rs_path(name):
             with attempt("read the properties of", table_dir), delta_rs_cache.open_table(table_dir) as table:
                 return dict(table.metadata().configuration)
         return super().properties(name)
 
     def columns(self, name: str) -> tuple[str, ...]:
         """Return the columns of a table, or nothing if it does not exist."""
-        if table_dir := self._directory.delta_rs_path(name):
+        if table_dir := self._location.delta_rs_path(name):
             with attempt("read the schema of", table_dir), delta_rs_cache.open_table(table_dir) as table:
                 return tuple(field.name for field in table.schema().fields)
         return super().columns(name)
 
     def exists(self, name: str) -> bool:
         """Return whether a directory of this name has a commit."""
-        return delta_log.latest_version(self._directory.path / name) is not None
+        return delta_log.latest_version(self._location.path / name) is not None
 
 
 class LocalLogChecks(LogChecks):

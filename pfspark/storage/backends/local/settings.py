@@ -5,8 +5,6 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from pfspark.storage.backends.local.location import DirectoryLocation
-from pfspark.storage.backends.spark.commits import Commits
-from pfspark.storage.backends.spark.log import SparkLog
 from pfspark.storage.backends.spark.settings import TableSettings
 from pfspark.storage.delta import delta_rs
 
@@ -17,14 +15,12 @@ LOG_CLEANUP = "delta.enableExpiredLogCleanup"
 class LocalSettings(TableSettings):
     """Sets table properties with delta-rs if it supports the table."""
 
-    def __init__(self, location: DirectoryLocation, log: SparkLog, commits: Commits) -> None:
-        super().__init__(location, log, commits)
-        self._directory = location
+    _location: DirectoryLocation
 
     def required(self, name: str) -> dict[str, str]:
         """Return the properties for bodies and file skipping, and the one that leaves the log to `log_files.remove_expired`."""
         return super().required(name) | {LOG_CLEANUP: "false"}
 
     def _alter(self, name: str, properties: Mapping[str, str]) -> None:
-        if not ((table_dir := self._directory.delta_rs_path(name)) and delta_rs.set_properties(table_dir, properties)):
+        if not ((table_dir := self._location.delta_rs_path(name)) and delta_rs.set_properties(table_dir, properties)):
             super()._alter(name, properties)

@@ -10,10 +10,6 @@ import pyarrow as pa
 from pfspark.model.schemas import STORED_TABLES
 from pfspark.spark.data.conversion import arrow_schema_of
 from pfspark.storage.backends.local.location import DirectoryLocation
-from pfspark.storage.backends.memory import Memory
-from pfspark.storage.backends.spark.commits import Commits
-from pfspark.storage.backends.spark.reader import SparkReader
-from pfspark.storage.backends.spark.settings import TableSettings
 from pfspark.storage.backends.spark.writer import SparkWriter
 from pfspark.storage.delta import delta_rs
 from pfspark.storage.delta.fallback import DeltaRsUnsupportedError
@@ -25,20 +21,16 @@ logger = logging.getLogger(__name__)
 class LocalWriter(SparkWriter):
     """Appends to and creates each table that delta-rs supports."""
 
-    def __init__(
-        self, location: DirectoryLocation, memory: Memory, reader: SparkReader, commits: Commits, settings: TableSettings
-    ) -> None:
-        super().__init__(location, memory, reader, commits, settings)
-        self._directory = location
+    _location: DirectoryLocation
 
     @property
     def appends_without_spark(self) -> bool:
         """Whether delta-rs can access the directory."""
-        return self._directory.suits_delta_rs
+        return self._location.suits_delta_rs
 
     def try_append(self, name: str, rows: pa.Table, round: int | None) -> bool:
         """Append rows that have the table's schema with delta-rs. Return False if Spark is required."""
-        if (table_dir := self._directory.delta_rs_path(name)) is None:
+        if (table_dir := self._location.delta_rs_path(name)) is None:
             return False
         try:
             with self._commits.committing(name):
@@ -50,7 +42,7 @@ class LocalWriter(SparkWriter):
 
     def try_append_once(self, name: str, rows: pa.Table, round: int) -> bool | None:
         """Append rows as the transaction of a round. Return False if it is already committed, and None if Spark is required."""
-        if (table_dir := self._directory.delta_rs_path(name)) is None:
+        if (table_dir := self._location.delta_rs_path(name)) is None:
             return None
         try:
             with self._commits.committing(name):
@@ -61,7 +53,7 @@ class LocalWriter(SparkWriter):
 
     def try_create(self, name: str, properties: Mapping[str, str]) -> bool:
         """Create an empty table of the lake with delta-rs. Return False if its directory exists, or if Spark is required."""
-        if (table_dir := self._directory.delta_rs_path(name)) is None or table_dir.exists():
+        if (table_dir := self._location.delta_rs_path(name)) is None or table_dir.exists():
             return False
         table = STORED_TABLES[name]
         comments = {each.name: each.description for each in table.columns}

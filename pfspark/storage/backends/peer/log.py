@@ -46,10 +46,6 @@ class MountedLog(PeerLog, LocalLog):
 
     lookup_cost = LookupCost.ROUND_TRIPS
 
-    def __init__(self, location: DirectoryLocation, followed: FollowedLake) -> None:
-        LocalLog.__init__(self, location)
-        self._followed = followed
-
 
 class PeerLogChecks(LogChecks):
     """The checks for a peer at a URL, whose files may become visible in any order."""

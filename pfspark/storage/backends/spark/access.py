@@ -22,7 +22,7 @@ class Access:
     """The access to tables at a URL. Grants say nothing about this machine's users."""
 
     def __init__(self, location: Location) -> None:
-        self.where = location.where
+        self._location, self.where = location, location.where
 
     def permitted_bits(self, copy: Path) -> int:
         """Return the mode bits that a local copy of these tables may have."""
@@ -38,10 +38,6 @@ class Access:
 
 class SchemaAccess(Access):
     """The access to the tables of a catalog, which may store them on this machine."""
-
-    def __init__(self, location: Location) -> None:
-        super().__init__(location)
-        self._location = location
 
     def protect(self, new_tables: Collection[str]) -> None:
         """Restrict the tables of a new lake if a local schema admits other users. Later tables get the access of the ledger."""
