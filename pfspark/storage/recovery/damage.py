@@ -32,30 +32,6 @@ def damaged_log_files(log: Log, pinned: int = UNKNOWN_VERSION) -> list[str]:
     return [LOG] if has_existed else []
 
 
-class LogChecks:
-    """Checks logs for damage, each again only after its directory has changed."""
-
-    def __init__(self) -> None:
-        """Nothing is read until a log is checked."""
-        self._intact: dict[Path, tuple[int, int]] = {}
-        """The modification time and the last version of each log that was found intact."""
-
-    def first_damaged_file(self, table: Path, pinned: int) -> str | None:
-        """Return the first of `damaged_log_files`, or None."""
-        try:
-            modified = (table / LOG).stat().st_mtime_ns
-        except FileNotFoundError:
-            return LOG
-        checked_at, latest = self._intact.get(table, (None, UNKNOWN_VERSION))
-        if checked_at == modified and latest >= pinned:
-            return None
-        log = Log.tail(table)
-        if files := damaged_log_files(log, pinned):
-            return files[0]
-        self._intact[table] = modified, log.latest
-        return None
-
-
 def find(lake: Path, row: LedgerRow, unpinned: Iterable[str] = ()) -> Iterator[Damage]:
     """Yield the damaged files of the ledger, of the tables that its last `row` pins, and of the `unpinned` tables."""
     for name, pinned in {LEDGER: UNKNOWN_VERSION, **row.versions, **dict.fromkeys(unpinned, UNKNOWN_VERSION)}.items():

@@ -72,7 +72,8 @@ class LocalLogChecks(LogChecks):
     def __init__(self, location: DirectoryLocation, log: SparkLog, is_expected: Callable[[str], bool]) -> None:
         """`is_expected` returns whether the absence of a table is damage."""
         self._directory, self._log, self._is_expected = location, log, is_expected
-        self._checked = damage.LogChecks()
+        self._intact: dict[str, tuple[int, int]] = {}
+        """The modification time and the last version of each log that was found intact."""
 
     def was_never_written(self, name: str) -> bool:
         """Return whether a table's directory has no trace of a commit."""
@@ -84,8 +85,18 @@ class LocalLogChecks(LogChecks):
 
     def require_intact(self, name: str, pinned: int = UNKNOWN_VERSION) -> None:
         """Raise `DamageError` if a table has lost a commit, or ends before its `pinned` version."""
-        if file := self._checked.first_damaged_file(self._directory.path / name, pinned):
-            raise damage_error(name, self._directory.where, file)
+        table = self._directory.path / name
+        try:
+            modified = (table / LOG).stat().st_mtime_ns
+        except FileNotFoundError:
+            raise damage_error(name, self._directory.where, LOG) from None
+        checked_at, latest = self._intact.get(name, (None, UNKNOWN_VERSION))
+        if checked_at == modified and latest >= pinned:  # a log is checked again only after its directory has changed
+            return
+        log = delta_log.Log.tail(table)
+        if files := damage.damaged_log_files(log, pinned):
+            raise damage_error(name, self._directory.where, files[0])
+        self._intact[name] = modified, log.latest
 
     def damaged_files(self, name: str) -> list[str]:
         """Return the missing or corrupt log files of a table that is expected to exist."""
