@@ -12,7 +12,7 @@ from pyspark.errors import PySparkException
 from pyspark.sql import SparkSession
 
 from pfspark.errors import LakeError, NoPlaceError, UsageError
-from pfspark.spark.runtime.external_session import EXTERNAL_SESSION_VARIABLES, is_classic
+from pfspark.spark.runtime.external_session import EXTERNAL_SESSION_VARIABLES, is_classic, visible_setting
 from pfspark.spark.runtime.file_systems import files_are_local
 from pfspark.spark.runtime.quiet_logging import suppress_error_logs
 from pfspark.spark.runtime.temp_dirs import contains
@@ -103,9 +103,7 @@ def is_catalog(spark: SparkSession, schema: str) -> bool:
     name = split_schema(schema)[0]
     if name.casefold() in {catalog.name.casefold() for catalog in spark.catalog.listCatalogs()}:
         return True
-    with contextlib.suppress(PySparkException):  # some sessions forbid reading their settings
-        return spark.conf.get(f"spark.sql.catalog.{name}", None) is not None  # a catalog is listed only after its first use
-    return False
+    return visible_setting(spark, f"spark.sql.catalog.{name}") is not None  # a catalog is listed only after its first use
 
 
 def schema_location(spark: SparkSession, schema: str) -> str | None:

@@ -2,20 +2,18 @@
 
 from __future__ import annotations
 
-import logging
 import os
 from typing import TYPE_CHECKING
 
 from pyspark.errors import PySparkException
 
+from pfspark.spark.runtime.external_session import visible_setting
 from pfspark.storage import locations
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
     from pyspark.sql import SparkSession
-
-logger = logging.getLogger(__name__)
 
 DELTA_CATALOG = "org.apache.spark.sql.delta.catalog.DeltaCatalog"
 """The session catalog of open-source Delta. Another implementation may have its own metastore."""
@@ -48,13 +46,5 @@ def is_databricks(spark: SparkSession) -> bool:
 
 
 def _is_in_memory(spark: SparkSession) -> bool:
-    is_built_in = _setting(spark, f"spark.sql.catalog.{locations.SESSION_CATALOG}") == DELTA_CATALOG
-    return is_built_in and _setting(spark, "spark.sql.catalogImplementation") in (None, "in-memory")
-
-
-def _setting(spark: SparkSession, name: str) -> str | None:
-    try:
-        return spark.conf.get(name, None)
-    except PySparkException as error:
-        logger.info("The session does not allow reading %s: %r", name, error)
-        return None
+    is_built_in = visible_setting(spark, f"spark.sql.catalog.{locations.SESSION_CATALOG}") == DELTA_CATALOG
+    return is_built_in and visible_setting(spark, "spark.sql.catalogImplementation") in (None, "in-memory")

@@ -1,8 +1,9 @@
-"""Detection of an externally managed Spark session: Databricks, spark-submit or Spark Connect."""
+"""Detection of an externally managed Spark session: Databricks, spark-submit or Spark Connect. It may hide its settings."""
 
 from __future__ import annotations
 
 import os
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
@@ -20,3 +21,12 @@ def external_session_variable() -> str | None:
 def is_classic(spark: SparkSession) -> bool:
     """Return whether a session has its own JVM. A Spark Connect client has none, although it may offer `newSession`."""
     return getattr(spark, "_jsc", None) is not None
+
+
+def visible_setting(spark: SparkSession, name: str) -> str | None:
+    """Return a setting, or None if it is unset or the session does not allow reading it."""
+    from pyspark.errors import PySparkException
+
+    with suppress(PySparkException):
+        return spark.conf.get(name, None)
+    return None

@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-import contextlib
 import os
 import re
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
-from pfspark.spark.runtime.external_session import is_classic
+from pfspark.spark.runtime.external_session import is_classic, visible_setting
 
 if TYPE_CHECKING:
     from pyspark.sql import SparkSession
@@ -27,11 +26,7 @@ def default_file_system(spark: SparkSession) -> str:
 
     If the setting cannot be read, as with Spark Connect, assume the local one, except on Databricks.
     """
-    from pyspark.errors import PySparkException
-
-    default_fs = None
-    with contextlib.suppress(PySparkException):  # some sessions do not allow reading settings
-        default_fs = spark.conf.get("spark.hadoop.fs.defaultFS", None)
+    default_fs = visible_setting(spark, "spark.hadoop.fs.defaultFS")
     if default_fs is None and (context := getattr(spark, "_jsc", None)) is not None:
         default_fs = context.hadoopConfiguration().get("fs.defaultFS")
     if default_fs is None and "DATABRICKS_RUNTIME_VERSION" in os.environ:

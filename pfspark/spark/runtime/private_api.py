@@ -13,12 +13,11 @@ from __future__ import annotations
 
 import os
 import re
-from contextlib import suppress
 from typing import TYPE_CHECKING
 from weakref import WeakKeyDictionary
 
 from pfspark.errors import SparkStartError
-from pfspark.spark.runtime.external_session import is_classic
+from pfspark.spark.runtime.external_session import is_classic, visible_setting
 
 if TYPE_CHECKING:
     from pyspark.sql import SparkSession
@@ -51,11 +50,7 @@ def is_enabled(spark: SparkSession) -> bool:
 
 
 def _read_setting(spark: SparkSession) -> bool | None:
-    from pyspark.errors import PySparkException
-
-    value = None
-    with suppress(PySparkException):  # some sessions do not allow reading settings
-        value = spark.conf.get(SETTING, None)
+    value = visible_setting(spark, SETTING)
     if value is None:
         return None
     if value.strip().lower() not in ("true", "false"):

@@ -10,7 +10,7 @@ from collections.abc import Iterator, Mapping
 from typing import TYPE_CHECKING, Any
 
 from pfspark.spark.execution.small import INTERPRETED, following_child_session, shared_child_session
-from pfspark.spark.runtime.external_session import is_classic
+from pfspark.spark.runtime.external_session import is_classic, visible_setting
 from pfspark.spark.runtime.file_systems import executors_are_local
 from pfspark.spark.runtime.private_api import untested_runtime
 
@@ -150,8 +150,4 @@ def describe_tuning(spark: SparkSession) -> str:
 
 
 def _has_small_settings(spark: SparkSession) -> bool:
-    from pyspark.errors import PySparkException
-
-    with contextlib.suppress(PySparkException):  # some sessions do not allow reading settings
-        return spark.conf.get("spark.sql.codegen.factoryMode", None) == SMALL_SETTINGS["spark.sql.codegen.factoryMode"]
-    return False
+    return visible_setting(spark, "spark.sql.codegen.factoryMode") == SMALL_SETTINGS["spark.sql.codegen.factoryMode"]
