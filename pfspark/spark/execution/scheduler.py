@@ -13,7 +13,6 @@ from collections import defaultdict, deque
 from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
 from concurrent.futures import FIRST_COMPLETED, Future, ThreadPoolExecutor, wait
 from functools import partial
-from threading import Lock
 from typing import Any, cast
 
 import pyarrow as pa
@@ -53,8 +52,9 @@ def evaluate(
 ) -> dict[str, Relation]:
     """Materialize the `outputs` of a graph, with its named inputs bound to `sources`.
 
-    If `spark` is a function, it is called only when a step needs a session. Jobs run in the caller's job group. The first error
-    of a step is raised unchanged. The scratch data of the other steps is removed, because no plan of the caller can read it.
+    If `spark` is a function, it is called only when a step needs a session, and must always return the same one. Jobs run in the
+    caller's job group. The first error of a step is raised unchanged. The scratch data of the other steps is removed, because no
+    plan of the caller can read it.
     """
     rule_count = sum(
         step.rule is not None for step in steps(outputs.values())
@@ -111,7 +111,6 @@ class Execution:
         materializer: Materializer = CHECKPOINTS,
     ) -> None:
         self._spark, self._materializer = spark, materializer
-        self._session_lock = Lock()
         self._sources = sources
         self._label = labels.prefix()
         self._probes: dict[Node, Probe] = {}
@@ -346,10 +345,7 @@ class Execution:
 
     def _session(self) -> SparkSession:
         """Return the session, starting it on first use: a graph whose steps are all skipped needs none."""
-        with self._session_lock:
-            if callable(self._spark):
-                self._spark = self._spark()
-            return self._spark
+        return self._spark() if callable(self._spark) else self._spark
 
     def _leaves(self, step: Node) -> list[Relation]:
         """Return the inputs of a step and of the inline rules fused into it, each once."""
