@@ -49,10 +49,6 @@ RESUME_PERIOD = timedelta(days=30)
 """How long the blocks of an interrupted import or pull are kept, so that it can continue where it stopped."""
 
 
-class _DamagedListError(Exception):
-    """A block list is damaged, so any block may be needed."""
-
-
 class _Aging(NamedTuple):
     """The `batches` whose retention is over by the system time, and whether a wrong clock hides the age of others."""
 
@@ -156,22 +152,20 @@ class Purge:
         if (last_round := head.snapshot.summary.round) not in self._unreferenced:
             unreferenced = hashes_except(content_of(head.snapshot).select(LISTS).node, others=needed_bodies(head, self._now))
             self._unreferenced = {last_round: head.state.evaluator.run(unreferenced)}
-        try:
-            return _expired(head, self._unreferenced[last_round], self._written_before)
-        except _DamagedListError:
+        if (expired := _expired(head, self._unreferenced[last_round], self._written_before)) is None:
             self._progress("skipped the deletion of bodies: a block list is damaged, so run `pfspark audit --repair`")
             self.covered = None
-            return None
+        return expired
 
 
-def _expired(head: Head, unreferenced: Relation, written_before: datetime) -> Relation:
+def _expired(head: Head, unreferenced: Relation, written_before: datetime) -> Relation | None:
     """Remove the spared lists, and the blocks of all lists that stay, from the hashes that no version needs."""
     evaluator, snapshot = head.state.evaluator, head.snapshot
     content = content_of(snapshot).select(LISTS).node
     if unreferenced.is_empty or (lists := evaluator.run(blocks.lists(content))).is_empty:
         return unreferenced
     if not evaluator.run(blocks.damaged_lists(lists.node)).is_empty:
-        raise _DamagedListError
+        return None  # a block list is damaged, so any block may be needed
     limits = {"written_before": written_before, "resumable_since": datetime.now(UTC) - RESUME_PERIOD}
     spared = retention.spared_lists(
         lists.node, content=content, changes=snapshot.relation("changes", cache=True).node,

@@ -9,6 +9,7 @@ import pytest
 from pfspark.spark.data import limits
 from pfspark.spark.data.matches import Contains, GreaterThan, IsNull
 from pfspark.spark.data.relation import Unfetched
+from pfspark.storage.backends.local.reader import DeltaRsReader
 from pfspark.storage.delta import delta_rs, fetching
 
 pytestmark = [pytest.mark.integration, pytest.mark.data_loss]
@@ -67,7 +68,7 @@ def test_pages_end_at_the_limit_of_the_search(table, monkeypatch):
 def test_lookups_in_a_table_beyond_the_memory_of_the_driver_are_fetched(gap_lake, monkeypatch):
     lookup = gap_lake._context.current()
     stored = lookup.snapshot.arrow("content", columns=["hash", "body"]).to_pylist()
-    monkeypatch.setattr(delta_rs, "is_within", lambda *_: False)
+    monkeypatch.setattr(DeltaRsReader, "is_within", lambda *_: False)
     large = lookup.snapshot.relation("content", cache=True)
     assert stored and large.rows is None and not lookup.snapshot.is_readable_on_driver("content")
     for digest, expected in ((stored[0]["hash"], [{"body": stored[0]["body"]}]), ("absent", [])):

@@ -103,10 +103,6 @@ def plan_for_unreadable(tables: Tables, materializer: Materializer) -> list[Reme
     return remedies
 
 
-def _repair_command(snapshot: Snapshot) -> str:
-    return repair_command(snapshot.tables.where)
-
-
 def _damaged_files(inputs: AuditInputs) -> list[Remedy]:
     tables = inputs.snapshot.tables
     try:
@@ -154,7 +150,7 @@ def _damaged_bodies(inputs: AuditInputs) -> Iterator[Remedy]:
     sources = "table history or from a peer" if inputs.is_host else "table history"
     description = f"The body does not match its hash or size. Remove it and recover an intact copy from {sources}, if one exists."
     for row in inputs.evaluator.records(_first_corrupt_bodies(inputs.node("content")), ["hash"]):
-        yield Remedy(REPLACE_BODY, row["hash"], description, _repair_command(inputs.snapshot))
+        yield Remedy(REPLACE_BODY, row["hash"], description, repair_command(inputs.snapshot.tables.where))
 
 
 @rule("hash string")
@@ -176,7 +172,7 @@ def _missing_bodies(inputs: AuditInputs) -> Iterator[Remedy]:
     if not inputs.is_host:
         missing = _with_lists(missing, content=inputs.node("content"))
     for row in inputs.evaluator.records(missing, ["hash"]):
-        yield Remedy(FETCH_BODY, row["hash"], description, _repair_command(inputs.snapshot))
+        yield Remedy(FETCH_BODY, row["hash"], description, repair_command(inputs.snapshot.tables.where))
 
 
 def _inconsistent_state_tables(inputs: AuditInputs) -> Iterator[Remedy]:
@@ -188,7 +184,7 @@ def _inconsistent_state_tables(inputs: AuditInputs) -> Iterator[Remedy]:
         inconsistent |= {each.table for each in disagreements(snapshot, evaluator.materializer)}
     for name in sorted(inconsistent.intersection(STATE_TABLES)):
         description = f"State table `{name}` does not match the committed rows. Rebuild it from the history tables."
-        yield Remedy(REBUILD_TABLE, name, description, _repair_command(snapshot))
+        yield Remedy(REBUILD_TABLE, name, description, repair_command(snapshot.tables.where))
 
 
 @rule("org string, store string")

@@ -305,12 +305,6 @@ def read_file(path: Path | str, schema: pa.Schema, row_groups: Sequence[int] | N
         return conform(read(present, use_threads=file.metadata.num_rows > PARALLEL_READ_ROWS), schema)
 
 
-def is_within(table_dir: Path, version: int | None, max_rows: int, max_bytes: int) -> bool:
-    """Return whether a table is within the row and byte limits, or False if it cannot be measured."""
-    measured = measure(table_dir, version)
-    return measured is not None and measured[0] <= max_rows and measured[1] <= max_bytes
-
-
 def measure(table_dir: Path, version: int | None) -> tuple[int, int] | None:
     """Return a table's row count and size in bytes from its log, or None if the log cannot be read."""
     with attempt("measure", table_dir), open_table(table_dir, version) as table:

@@ -35,7 +35,8 @@ def discard(lake: Path, names: Iterable[str], pinned: Callable[[str], int] = lam
     """
     for name in names:
         try:
-            is_torn = any(_findings(Log.tail(lake / name), pinned))
+            log = Log.tail(lake / name)
+            is_torn = _torn_versions(log, pinned) or any(_torn_derived_files(log))
         except (LakeError, OSError) as error:  # the read that follows reports it
             logger.info("Cannot check table `%s` in %s for incomplete commits: %r", name, lake, error)
             continue
@@ -61,11 +62,6 @@ def _discard(table: Path, pinned: Callable[[str], int]) -> None:
     if derived := [*_torn_derived_files(Log(table))]:
         log_files.set_aside(table, derived)
         logger.info("Set aside incomplete checkpoints or checksums: %s", derived)
-
-
-def _findings(log: Log, pinned: Callable[[str], int]) -> Iterator[object]:
-    yield _torn_versions(log, pinned)
-    yield from _torn_derived_files(log)
 
 
 def _torn_versions(log: Log, pinned: Callable[[str], int]) -> range:

@@ -36,8 +36,6 @@ def reporting_errors(tables: Backend) -> Iterator[None]:
     try:
         with suppress_error_logs():
             yield
-    except LakeError:
-        raise
     except SPARK_ERRORS as error:
         if converted := as_damage_error(error, LEDGER):
             raise converted from error

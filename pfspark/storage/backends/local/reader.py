@@ -39,7 +39,8 @@ class DeltaRsReader(DriverReader):
     def is_within(self, name: str, version: int | None, max_rows: int, max_bytes: int) -> bool:
         """Return whether a table's log shows that it is within these limits."""
         table_dir = self._directory.delta_rs_path(name)
-        return table_dir is not None and delta_rs.is_within(table_dir, version, max_rows, max_bytes)
+        measured = None if table_dir is None else delta_rs.measure(table_dir, version)
+        return measured is not None and measured[0] <= max_rows and measured[1] <= max_bytes
 
     def with_fetch(self, relation: Relation, name: str, version: Callable[[], int | None], row_filter: pc.Expression) -> Relation:
         """Give a relation a `fetch` function that searches the row groups of its table. Only that calls `version`."""
