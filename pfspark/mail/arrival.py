@@ -18,15 +18,6 @@ _FILLERS = (datetime(2001, 9, 17, tzinfo=UTC), datetime(1996, 1, 3, 1, 5, 34, tz
 _SECONDS = range(*(int(datetime(year, 1, 1, tzinfo=UTC).timestamp()) for year in (YEARS.start + 1, YEARS.stop)))
 
 
-def arrival_time(raw: bytes, envelope: bytes | None = None) -> datetime | None:
-    r"""Return the time in a message's top `Received` header, or else in its envelope. Never raises.
-
-    >>> str(arrival_time(b"Received: by mx.example.org; Mon, 2 Mar 2009 16:05:00 +0100\n\n"))
-    '2009-03-02 15:05:00+00:00'
-    """
-    return stated_arrival(read_headers(raw)[1], envelope or raw)
-
-
 def export_time(raw: bytes, envelope: bytes | None) -> datetime | None:
     """Return the arrival time to export for an item that has no such property. The last resort is its `Date` header."""
     parsed, headers = read_headers(raw)

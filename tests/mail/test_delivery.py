@@ -9,7 +9,6 @@ import pytest
 
 from pfspark import Lake
 from pfspark.mail import Kind, Source, find, rows, write_eml, write_mbox
-from pfspark.mail.arrival import arrival_time
 from pfspark.mail.delivery import Delivery
 from pfspark.mail.maildir import write_maildir
 from pfspark.mail.mime import Reason
@@ -59,7 +58,7 @@ def marked(flags="", *keywords, at=None):
 )
 def test_arrival_time_in_mbox(tmp_path, start, expected):
     [row] = read(tmp_path / "box", start + MAIL, Kind.MBOX)
-    assert Delivery.of(row).received_at == arrival_time(row["raw"], row["envelope"]) == expected
+    assert Delivery.of(row).received_at == expected
 
 
 @pytest.mark.parametrize(
