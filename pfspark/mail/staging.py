@@ -13,6 +13,8 @@ from pathlib import Path
 from pfspark.config.file_modes import restrict_or_warn
 from pfspark.errors import MailError
 
+_REMEDY = "Choose a new or empty directory that is writable and has enough free space."
+
 
 @contextmanager
 def staged(target: str | os.PathLike[str]) -> Iterator[Path]:
@@ -52,16 +54,16 @@ def write_private(path: Path, content: bytes | Iterable[bytes], *, is_executable
 
 
 @contextmanager
-def write_errors(target: Path) -> Iterator[None]:
-    """Convert file system errors to `MailError`."""
+def write_errors(target: str | os.PathLike[str], remedy: str = _REMEDY) -> Iterator[None]:
+    """Convert errors in the block to a MailError about the target.
+
+    Do not read input rows inside the block, or their errors would be blamed on the target.
+    """
     try:
         yield
     except (OSError, ValueError) as error:
-        cause = error.strerror if isinstance(error, OSError) else error
-        raise MailError(
-            f"The export to {str(target)!r} failed: {cause}. Choose a new or empty directory that is writable and has enough "
-            "free space."
-        ) from error
+        cause = error.strerror if isinstance(error, OSError) and error.strerror else error
+        raise MailError(f"The export to {os.fspath(target)!r} failed: {cause}. {remedy}") from error
 
 
 def _expect_entries(directory: Path, names: list[str]) -> None:

@@ -10,21 +10,27 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from datetime import datetime
+from functools import partial
 from typing import NamedTuple
 from urllib.parse import quote
 
 from pfspark.config.file_modes import restrict_or_warn
-from pfspark.errors import MailError
 from pfspark.mail import mbox
 from pfspark.mail.arrival import export_time
 from pfspark.mail.delivery import Delivery
 from pfspark.mail.files import Path
 from pfspark.mail.flag_headers import header_flags
 from pfspark.mail.mime import read_headers
+from pfspark.mail.staging import write_errors
 
 NAME_CHARS = 180
 DIRECTORY_FLAG = getattr(os, "O_PATH", os.O_RDONLY)
 """The flag for opening the target's directory. Where `O_PATH` exists, the directory need not be readable."""
+_REMEDY = (
+    "Choose a writable target with enough free space: a new file for mbox, or a new or empty directory (not a symbolic link) "
+    "for .eml."
+)
+_write_errors = partial(write_errors, remedy=_REMEDY)
 
 
 class Message(NamedTuple):
@@ -192,23 +198,3 @@ def _check_absent(name: str, dir_fd: int) -> None:
     with suppress(FileNotFoundError):
         os.stat(name or os.curdir, dir_fd=dir_fd, follow_symlinks=False)
         raise FileExistsError(errno.EEXIST, os.strerror(errno.EEXIST))
-
-
-@contextmanager
-def _write_errors(target: Path) -> Iterator[None]:
-    """Convert errors in the block to a MailError about the target.
-
-    Do not read input rows inside the block, or their errors would be blamed on the target.
-    """
-    try:
-        yield
-    except (OSError, ValueError) as error:
-        raise _export_error(target, error) from error
-
-
-def _export_error(target: Path, error: OSError | ValueError) -> MailError:
-    cause = error.strerror if isinstance(error, OSError) and error.strerror else error
-    return MailError(
-        f"The export to {os.fspath(target)!r} failed: {cause}. Choose a writable target with enough free space: a new file for "
-        "mbox, or a new or empty directory (not a symbolic link) for .eml."
-    )
