@@ -9,6 +9,7 @@ from typing import NamedTuple
 
 from pfspark.mail.outlook.items import STRING8, UNICODE, ConversionError, Item, Tag, Value
 from pfspark.mail.outlook.parts import words
+from pfspark.mail.outlook.pim.values import optional
 from pfspark.mail.outlook.properties import Properties
 
 _ATOM = r'[^\s<>@,;:"()\\]+'
@@ -73,13 +74,11 @@ class People:
     def __init__(self, item: Item, properties: Properties) -> None:
         self._properties = properties
         self._recipients: list[tuple[int, Person]] = []
-        try:
+        with optional(properties, "recipients"):
             for get in item.recipients():
                 recipient = properties.child(get).lenient()
                 # The high bits are delivery flags.
                 self._recipients.append((recipient.integer(Tag.RECIPIENT_TYPE, 1) & 0xF, _person(recipient, _RECIPIENT)))
-        except ConversionError as error:
-            properties.problems.append(f"recipients omitted: {error}")
 
     def author(self) -> Person:
         """Return the person in whose name the message was sent, who is the sender unless the item names another."""
@@ -96,13 +95,11 @@ class People:
     def reply_recipients(self) -> list[Person]:
         """Return the people to whom replies go instead of the author."""
         names = [name.strip() for name in self._properties.text(Tag.REPLY_NAMES).split(";") if name.strip()]
-        try:
+        entries = []
+        with optional(self._properties, "reply addresses"):
             entries = [
                 read_entry_id(self._properties, entry) for entry in _entry_list(self._properties.binary(Tag.REPLY_ENTRIES))
             ]
-        except ConversionError as error:
-            self._properties.problems.append(f"reply addresses omitted: {error}")
-            entries = []
         if not entries:
             return [Person(name) for name in names]
         if len(names) != len(entries):  # a name can contain the separator

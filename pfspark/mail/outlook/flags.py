@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from pfspark.mail.dates import YEARS
 from pfspark.mail.delivery import Delivery
-from pfspark.mail.outlook.items import ConversionError, Tag
+from pfspark.mail.outlook.items import Tag
 from pfspark.mail.outlook.pim.keys import CATEGORIES
+from pfspark.mail.outlook.pim.values import optional
 from pfspark.mail.outlook.properties import Properties
 
 _READ, _UNSENT = 0x1, 0x8
@@ -26,11 +27,9 @@ def delivery(properties: Properties, *, is_mail: bool) -> Delivery:
         or integer(Tag.ICON) == _REPLIED_ICON
         or integer(Tag.MESSAGE_STATUS) & _ANSWERED_STATUS,
     }
-    try:
+    categories = []
+    with optional(properties, "categories"):
         categories = properties.texts(CATEGORIES)
-    except ConversionError as error:
-        properties.problems.append(f"categories omitted: {error}")
-        categories = []
     return Delivery(
         time if time and time.year in YEARS else None,
         frozenset(flag for flag, is_set in flags.items() if is_set),
