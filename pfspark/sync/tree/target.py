@@ -15,8 +15,8 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from pyspark.sql import DataFrame
 
 from pfspark.documents.privacy import Privacy
-from pfspark.errors import PfsparkError
 from pfspark.spark.data.relation import Relation
+from pfspark.sync.control.watch import Watched
 from pfspark.sync.records import PairRecord
 from pfspark.sync.tree.decisions import Decision, ItemRef
 from pfspark.sync.tree.folders import FolderTree
@@ -31,7 +31,7 @@ class TargetRefusedError(Exception):
     """The target refused an operation on a container. The message is its reason."""
 
 
-class Target(ABC):
+class Target(Watched, ABC):
     """An IMAP account or a directory.
 
     Attributes:
@@ -42,16 +42,10 @@ class Target(ABC):
 
     traits: Traits
     endpoint: str
-    lock_name: str
-    temporary_errors: tuple[type[PfsparkError], ...]
 
     @abstractmethod
     def open(self, sync: SyncPass, folders: FolderTree) -> Tree:
         """Start a pass: call `SyncPass.select_root`, clean up after an interrupted pass, and list the containers."""
-
-    @abstractmethod
-    def wait(self, seconds: float) -> bool:
-        """Wait at most this long, and return whether a pass should look for changes."""
 
     @abstractmethod
     def close(self) -> None:
