@@ -19,7 +19,7 @@ from tests.support.lakes import SimulatedCrash, crash_at
 from tests.support.shortcuts import without_shortcuts
 from tests.support.step_results import computing_every_step
 
-pytestmark = pytest.mark.exhaustive
+pytestmark = pytest.mark.integration
 
 CYCLE = timedelta(minutes=15)
 MAILS = 6_000
@@ -129,6 +129,7 @@ def test_edits_of_old_items_are_replicated_without_a_scan(story):
     assert copies(story.sites, "modified")[1] == 1
 
 
+@pytest.mark.exhaustive
 def test_rows_read_for_one_mail_do_not_grow_with_the_lakes(two_hosts_template, tmp_path):
     with large_hosts(two_hosts_template, tmp_path) as sites:
         small = rows_read_for_one_mail(sites, "first")

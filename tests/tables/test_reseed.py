@@ -122,9 +122,9 @@ def test_watching_sync_makes_a_requested_reseed(pair):
         with pytest.raises(UsageError, match="reseed"):
             a.sync(reseed=True, **options)
     a.sql(MAPPING, "ALTER TABLE $t RENAME COLUMN v TO w")
-    with watching(a.lake, lambda service: Copy(service, "A", a.path).sync(watch=True)) as until:
+    with watching(a.lake, lambda service: Copy(service, "A", a.path).sync(watch=True, delete=False)) as until:
         until(lambda: problems(a.lake) == {"blocked": 1})
-        assert a.sync(reseed=True) == {"pulled": 10}
+        assert a.sync(reseed=True, delete=False) == {"pulled": 10}
         until(lambda: generations_of(b) == {1})
     assert (b.sync(), b.values("w")) == ({"pushed": 10}, OLD)
 

@@ -23,6 +23,7 @@ from pyspark.sql.types import StructType
 
 from pfspark import cnset
 from pfspark.errors import RefusedError
+from pfspark.model.command_lines import run
 from pfspark.model.constants import ERASE_WITHIN, REVISION_ACTIONS, Action, Entry
 from pfspark.query import pending
 from pfspark.query.folders.related_folders import RelatedFolders
@@ -315,7 +316,9 @@ def open_folder(lookup: Lookup, org: str, store: str, folder: str, path: str) ->
     if view.path(folder) is None:
         raise RefusedError(f"Folder {path} is deleted or unknown at {store}. Choose another folder.")
     if not view.folders[folder].is_open:
-        raise RefusedError(f"Store {store} has no replica of folder {path}. Add one with `pfspark replica add`, and run a round.")
+        assert lookup.snapshot is not None
+        add = run("replica", "add", path, store, "--store", store, "--lake", lookup.snapshot.tables.where)
+        raise RefusedError(f"Store {store} has no replica of folder {path}. To add one, which takes a round, {add}.")
     [opened] = open_folders(lookup, org, view, {folder: path})
     return opened
 
