@@ -32,7 +32,7 @@ def test_long_tables_fold_cells_without_losing_text(width, capsys, monkeypatch):
 
 def test_a_body_cannot_control_the_terminal(capsys, monkeypatch):
     monkeypatch.setattr(sys.stdout, "isatty", lambda: True)
-    screen.print_body(b"a\tb\r\n\x1b[2J\xff\n")
+    screen.print_body([b"a\tb\r\n\x1b[2J\xff\n"])
     out, err = capsys.readouterr()
     assert out == "a\tb\n[2J\ufffd\n"
     assert "Redirect the output" in err

@@ -114,10 +114,10 @@ def print_json(record: JsonRecord) -> None:
         print(json_text.dumps(record), flush=True)
 
 
-def print_body(body: bytes | Iterable[bytes]) -> None:
+def print_body(body: Iterable[bytes]) -> None:
     """Write bytes to stdout unchanged. A terminal gets only printable text, because a body can contain escape sequences."""
     is_exact = True
-    for data in [body] if isinstance(body, bytes) else body:
+    for data in body:
         if sys.stdout.isatty():
             data = data.replace(b"\r\n", b"\n").removesuffix(b"\n")
             safe = re.sub(r"[^\t\n]+", lambda run: terminal_safe(run[0]), data.decode(errors="replace"))

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import replace
 from datetime import datetime
 from functools import partial
 from itertools import product
@@ -25,7 +24,6 @@ from pfspark.query.reader import SnapshotReader
 from pfspark.replication.directory import directory, policy_of
 from pfspark.replication.hosts import topology
 from pfspark.replication.hosts.peers import Peer
-from pfspark.replication.loading import load_state
 from pfspark.replication.round_times import last_round_times
 from pfspark.replication.state import ReplicationState
 from pfspark.storage.snapshot import Snapshot
@@ -71,10 +69,8 @@ def check_queryable(context: LakeContext, store: str | None, org: str | None) ->
         context.check_local(owners[0], store)
 
 
-def open_reader(context: LakeContext, as_of: When = None, org: str | None = None, *, as_found: bool = False) -> SnapshotReader:
+def open_reader(context: LakeContext, as_of: When = None, org: str | None = None) -> SnapshotReader:
     """Load the snapshot that queries read, for one organization or all.
-
-    `as_found` includes the rows that external writers added since the last round. It is ignored with `as_of`.
 
     Raises:
         UsageError: If a name is unknown or an argument is invalid.
@@ -83,18 +79,12 @@ def open_reader(context: LakeContext, as_of: When = None, org: str | None = None
     if org is not None:
         context.resolve_org(org)
     snapshot = context.tables.snapshot(round_or_time(as_of), org)
-    if as_found and as_of is None:
-        snapshot = replace(snapshot, reads_latest=True)
-        state = load_state(snapshot, context.runner.materializer, from_history=True)
-    else:
-        state = context.state(as_of, org)
-    return reader_of(context, snapshot, state, org, is_latest=as_of is None, as_found=as_found)
+    return reader_of(context, snapshot, context.state(as_of, org), org, is_latest=as_of is None)
 
 
 def reader_of(
-    context: LakeContext, snapshot: Snapshot, state: ReplicationState, org: str | None = None, *, is_latest: bool = False,
-    as_found: bool = False,
-) -> SnapshotReader:  # fmt: skip
+    context: LakeContext, snapshot: Snapshot, state: ReplicationState, org: str | None = None, *, is_latest: bool = False
+) -> SnapshotReader:
     """Return a reader of a snapshot and its state. Peers and due times are read as they are now only if `is_latest`."""
     orgs = {name: row for (name,), row in context.directory("organizations", snapshot).items() if org in (None, name)}
     policies = {}
@@ -120,7 +110,7 @@ def reader_of(
         has_run={name: name in last for name in orgs},
         policies=policies,
         organizations=orgs,
-        load_next_due=partial(_next_due, context, snapshot, is_current=is_latest and not as_found),
+        load_next_due=partial(_next_due, context, snapshot, is_current=is_latest),
         hosts=hosts,
         read_peers=read_peers,
     )
