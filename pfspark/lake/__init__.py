@@ -49,7 +49,6 @@ from pfspark.lake.sync import Sync
 from pfspark.lake.undeletion import Undeletion
 from pfspark.lake.whatif import WhatIf
 from pfspark.lake.wrappers.query_scopes import with_scratch_scopes
-from pfspark.lake.wrappers.recent_checks import with_reused_checks
 from pfspark.lake.wrappers.type_checks import type_checked
 from pfspark.spark.data.conversion import Session
 from pfspark.spark.lazy_session import LazySession
@@ -68,7 +67,6 @@ _STATUS_ERRORS = (PfsparkError, OSError, *SPARK_ERRORS)
 
 
 @with_scratch_scopes
-@with_reused_checks
 @type_checked
 class Lake(
     Directory, Organizations, Folders, Replicas, Items, Imports, Exports, Rounds, DataFrameQueries, RecordQueries, Sql,

@@ -9,6 +9,7 @@ from typing import Any, TypeVar
 
 from pyspark.sql import DataFrame
 
+from pfspark.lake.wrappers.recent_checks import reusing_checks
 from pfspark.spark.scratch import leases, scopes
 
 C = TypeVar("C", bound=type)
@@ -23,11 +24,14 @@ def with_scratch_scopes(cls: C) -> C:
 
 
 def query_scope(method: Callable[..., Any]) -> Callable[..., Any]:
-    """Make each call of a method a scope. If it returns a DataFrame, that gets a lease on all that the scope holds."""
+    """Make each call of a method a scope and a block of `reusing_checks`.
+
+    If it returns a DataFrame, that gets a lease on all that the scope holds.
+    """
 
     @scopes.scoped
     def run(self: Any, /, *args: Any, **kwargs: Any) -> Any:
-        with scopes.recording() as read:
+        with scopes.recording() as read, reusing_checks():
             result = method(self, *args, **kwargs)
         if isinstance(result, DataFrame):
             leases.grant(result, self._context.runner.materializer, read)

@@ -11,14 +11,11 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass, field
-from functools import wraps
-from inspect import isfunction
-from typing import Any, TypeVar, cast
+from typing import TypeVar, cast
 
 from pfspark.storage.tables import Tables
 
 T = TypeVar("T")
-C = TypeVar("C", bound=type)
 
 MAX_AGE_S = 10.0
 """How long a check is reused, so that a slow step is followed by a new one."""
@@ -42,23 +39,6 @@ def reusing_checks() -> Iterator[None]:
         yield
     finally:
         _CHECKS.reset(token)
-
-
-def with_reused_checks(cls: C) -> C:
-    """Decorate a class so that each of its public methods is a block of `reusing_checks`."""
-
-    def reusing(method: Callable[..., Any]) -> Callable[..., Any]:
-        @wraps(method)
-        def call(*args: Any, **kwargs: Any) -> Any:
-            with reusing_checks():
-                return method(*args, **kwargs)
-
-        return call
-
-    for name, member in [*vars(cls).items()]:
-        if isfunction(member) and not name.startswith("_"):
-            setattr(cls, name, reusing(member))
-    return cls
 
 
 def recent(tables: Tables, subject: str, check: Callable[[], T]) -> T:
