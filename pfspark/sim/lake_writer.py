@@ -33,7 +33,7 @@ if TYPE_CHECKING:
 
 
 class LakeWriter:
-    """A `sim.player.Record` that writes a simulation to a lake, which can then be queried and run like any other."""
+    """Writes a simulation to a lake, which can then be queried and run like any other."""
 
     def __init__(self, tables: Tables, writer: LedgerWriter, scenarios: Sequence[Scenario]) -> None:
         """Create a writer for the new lake in `tables`. `writer` must have just been opened."""
@@ -68,14 +68,22 @@ class LakeWriter:
         due: Mapping[str, datetime],
         suspended: Collection[str],
     ) -> None:
-        """Write a round. Directory changes and edits are written before its outputs, as they are in a regular lake."""
+        """Write a round. Directory changes and edits are written before its outputs, as they are in a regular lake.
+
+        Args:
+            round_times: The round time of each organization that took part.
+            edits: The edits submitted in the round.
+            outputs: The round's output rows.
+            due: When each organization next has work.
+            suspended: The organizations whose content replication is suspended.
+        """
         self._write_suspensions(round_times, suspended)
         if edits:
             self._tables.writer.append("edits", rows_of("edits", edits))
         self._write(stored_outputs(outputs), round_times, due)
 
     def restored(self, org: str, store: str, to: datetime, now: datetime, state: ReplicationState) -> None:
-        """Write a restore round that replaces the state of the restored store."""
+        """Write a round that restores a store to the last round at or before `to`. `state` is the state after the restore."""
         number = max(number for number, turns in self._rounds if not turns or turns.get(org, now) <= to)
         restores = (RestoredStore(org, store, number),)
         self._write(recovery.restored_rows(state, org, [store], now), {org: now}, {}, restores)

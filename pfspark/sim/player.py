@@ -11,7 +11,7 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime
 from itertools import count
-from typing import Any, Protocol
+from typing import Any
 
 from pyspark.sql import DataFrame, SparkSession
 
@@ -22,6 +22,7 @@ from pfspark.replication import recovery
 from pfspark.replication.advance import advance
 from pfspark.replication.state import SCHEMAS, ReplicationState, due_times
 from pfspark.sim import initial_state, output
+from pfspark.sim.lake_writer import LakeWriter
 from pfspark.sim.run_state import ScenarioRun
 from pfspark.sim.scenario import Scenario
 from pfspark.sim.steps import Step
@@ -34,36 +35,8 @@ from pfspark.spark.scratch.checkpoint import CHECKPOINTS, Materializer
 from pfspark.spark.scratch.scopes import scoped
 
 
-class Record(Protocol):
-    """A sink that persists the rounds of a simulation."""
-
-    def begin(self, rows: Mapping[str, Sequence[initial_state.Row]]) -> None:
-        """Record the state before the first step."""
-
-    def round(
-        self,
-        round_times: Mapping[str, datetime],
-        edits: Sequence[initial_state.Row],
-        outputs: Mapping[str, Relation],
-        due: Mapping[str, datetime],
-        suspended: Collection[str],
-    ) -> None:
-        """Record a round.
-
-        Args:
-            round_times: The round time of each organization that took part.
-            edits: The edits submitted in the round.
-            outputs: The round's output rows.
-            due: When each organization next has work.
-            suspended: The organizations whose content replication is suspended.
-        """
-
-    def restored(self, org: str, store: str, to: datetime, now: datetime, state: ReplicationState) -> None:
-        """Record that a store was restored to the last round at or before `to`. `state` is the state after the restore."""
-
-
 def play(
-    scenarios: Sequence[Scenario], spark: SparkSession, record: Record | None = None, materializer: Materializer = CHECKPOINTS
+    scenarios: Sequence[Scenario], spark: SparkSession, record: LakeWriter | None = None, materializer: Materializer = CHECKPOINTS
 ) -> Iterator[JsonRecord]:
     """Run the scenarios and yield their records. Each organization's records are in time order, with `end` last."""
     rows: dict[str, list[Any]] = defaultdict(list)
@@ -77,7 +50,7 @@ def play(
 
 
 @scoped
-def play_on(state: ReplicationState, runs: Mapping[str, ScenarioRun], record: Record | None = None) -> Iterator[JsonRecord]:
+def play_on(state: ReplicationState, runs: Mapping[str, ScenarioRun], record: LakeWriter | None = None) -> Iterator[JsonRecord]:
     """Continue the organizations in `runs` from `state`, and yield their records."""
     history = WhyHistory(state, [run.scenario for run in runs.values()])
     names = _NameCache(state, runs)
@@ -101,7 +74,7 @@ class Played:
 
 @scoped
 def rounds(
-    state: ReplicationState, runs: Mapping[str, ScenarioRun], history: WhyHistory, record: Record | None = None
+    state: ReplicationState, runs: Mapping[str, ScenarioRun], history: WhyHistory, record: LakeWriter | None = None
 ) -> Iterator[Played]:
     """Run rounds lazily and yield their results, without producing output records."""
     for run in runs.values():
@@ -146,7 +119,7 @@ def _round(
     runs: Mapping[str, ScenarioRun],
     indexes: Mapping[str, int],
     history: WhyHistory,
-    record: Record | None,
+    record: LakeWriter | None,
 ) -> tuple[Played, dict[str, datetime]]:
     """Run a round. Return it, and when each organization's next message or task is due."""
     edits: list[Any] = []
@@ -199,7 +172,7 @@ def _records(
 
 
 def _restore_and_restart(
-    state: ReplicationState, run: ScenarioRun, steps: Sequence[Step], history: WhyHistory, record: Record | None
+    state: ReplicationState, run: ScenarioRun, steps: Sequence[Step], history: WhyHistory, record: LakeWriter | None
 ) -> None:
     """Apply `restore` steps, and make restarted stores request status if the policy requires it."""
     org = run.scenario.name
