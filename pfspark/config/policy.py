@@ -9,7 +9,7 @@ from __future__ import annotations
 import json
 import re
 import tomllib
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Iterable, Mapping
 from datetime import time, timedelta
 from pathlib import Path
 from typing import Annotated, Any, Literal
@@ -109,33 +109,28 @@ def parse_age_limit(text: object) -> timedelta | None:
     return None if text in NONE_VALUES else positive_duration(text)
 
 
-def _serializer(show: Callable[[Any], Any]) -> PlainSerializer:
-    """Return a serializer that formats a value with `show`."""
-    return PlainSerializer(show)
-
-
-Duration = Annotated[timedelta, parsed_by(positive_duration), _serializer(show_duration)]
-Wait = Annotated[timedelta, parsed_by(parse_wait), _serializer(show_duration)]
+Duration = Annotated[timedelta, parsed_by(positive_duration), PlainSerializer(show_duration)]
+Wait = Annotated[timedelta, parsed_by(parse_wait), PlainSerializer(show_duration)]
 Age = Annotated[
-    timedelta | None, parsed_by(parse_age_limit), _serializer(lambda limit: show_duration(limit) if limit else "none")
+    timedelta | None, parsed_by(parse_age_limit), PlainSerializer(lambda limit: show_duration(limit) if limit else "none")
 ]
 Timeouts = Annotated[
     tuple[timedelta, timedelta, timedelta],
     parsed_by(_parse_timeouts),
-    _serializer(lambda value: [show_duration(each) for each in value]),
+    PlainSerializer(lambda value: [show_duration(each) for each in value]),
 ]
-Size = Annotated[int, parsed_by(_parse_size_limit), _serializer(show_size)]
-Count = Annotated[int | None, parsed_by(_parse_count), _serializer(lambda count: "none" if count is None else count)]
-TimeOfDay = Annotated[time, parsed_by(parse_clock), _serializer(lambda clock: f"{clock:%H:%M}")]
+Size = Annotated[int, parsed_by(_parse_size_limit), PlainSerializer(show_size)]
+Count = Annotated[int | None, parsed_by(_parse_count), PlainSerializer(lambda count: "none" if count is None else count)]
+TimeOfDay = Annotated[time, parsed_by(parse_clock), PlainSerializer(lambda clock: f"{clock:%H:%M}")]
 TimesOfDay = Annotated[
     tuple[time, ...],
     parsed_by(_parse_times_of_day),
-    _serializer(lambda clocks: ",".join(f"{each:%H:%M}" for each in clocks) or "none"),
+    PlainSerializer(lambda clocks: ",".join(f"{each:%H:%M}" for each in clocks) or "none"),
 ]
 Backoff = Annotated[
     tuple[timedelta, timedelta] | None,
     parsed_by(_parse_backoff),
-    _serializer(lambda waits: f"{show_duration(waits[0])} doubling to {show_duration(waits[1])}" if waits else "off"),
+    PlainSerializer(lambda waits: f"{show_duration(waits[0])} doubling to {show_duration(waits[1])}" if waits else "off"),
 ]
 Conflict = Annotated[int, parsed_by(_parse_conflict)]
 Responders = Literal["all", "three", "three_and_oldest"]

@@ -180,12 +180,7 @@ def check_if_empty(
     folder: str | None = None, *, local: bool = False,
 ) -> Iterator[JsonRecord]:  # fmt: skip
     """Return the records. If there are none, first check the store and folder; see `check_exists`."""
-    if (nonempty := _nonempty(records)) is None:
+    if (first := next(records, None)) is None:
         check_exists(context, store, folder, as_of, org=org, local=local)
-    return nonempty or iter(())
-
-
-def _nonempty(records: Iterator[JsonRecord]) -> Iterator[JsonRecord] | None:
-    """Return an iterator over the same records, or None if there are none."""
-    first = next(records, None)
-    return None if first is None else chain([first], records)
+        return iter(())
+    return chain([first], records)

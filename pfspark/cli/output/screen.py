@@ -75,12 +75,12 @@ def text(*parts: formatting.Part) -> Text:
 
 def print_line(*parts: formatting.Part) -> None:
     """Print one line and flush it."""
-    _print(text(_timestamp(), *parts), soft_wrap=True)
+    show(text(_timestamp(), *parts), soft_wrap=True)
 
 
 def print_paragraph(content: str) -> None:
     """Print text wrapped to a readable width."""
-    _print(text(content), width=min(console().width, PARAGRAPH_WIDTH))
+    show(text(content), width=min(console().width, PARAGRAPH_WIDTH))
 
 
 def note(*parts: formatting.Part) -> None:
@@ -97,12 +97,8 @@ def print_problem(message: str) -> None:
             note(f"  {command}")
 
 
-def show(renderable: RenderableType) -> None:
+def show(renderable: RenderableType, **kwargs: Any) -> None:
     """Print a Rich renderable, such as a table or panel."""
-    _print(renderable)
-
-
-def _print(renderable: RenderableType, **kwargs: Any) -> None:
     with progress.paused(stdout=True):
         console().print(renderable, **kwargs)
         sys.stdout.flush()
@@ -141,7 +137,7 @@ def print_table(columns: Sequence[str], rows: Iterable[Sequence[formatting.Part]
 
     has_header, rows = any(columns), list(rows)
     if has_header and len(rows) > LONG_TABLE_ROWS:
-        _print(LongTable(columns, rows, title), crop=False)
+        show(LongTable(columns, rows, title), crop=False)
         return
     rich_table = Table(
         title=text(title) if title else None,

@@ -112,7 +112,8 @@ class _LakeSite(LakeAccess):
         batch = start_batch(self._context, self.org, self.name, roots)
         for root in (each for each in roots if batch.view.folders[each].of_replicate.get(self._limits_property) != limits):
             batch.add(Action.SET_FOLDER, root, {self._limits_property: limits})
-        return self._submit_any(batch)
+        submit_batch(self._context, batch, None)
+        return bool(batch.rows)
 
     def _subfolders(self, lookup: Lookup) -> tuple[StoreView, dict[str, list[str]]]:
         """Return the subfolders of all folders that have the schema's path, by the names of their tables."""
@@ -171,11 +172,7 @@ class _LakeSite(LakeAccess):
         for root in roots:
             if batch.view.folders[root].properties.get(ERASE_WITHIN) != wanted[ERASE_WITHIN]:
                 batch.add(Action.SET_FOLDER, root, wanted)
-        return self._submit_any(batch)
-
-    def _submit_any(self, batch: FolderBatch) -> bool:
-        if batch.rows:
-            submit_batch(self._context, batch, None)
+        submit_batch(self._context, batch, None)
         return bool(batch.rows)
 
     def delete_folders(self, folders: Collection[str]) -> None:
