@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from datetime import UTC, datetime, time, timedelta
 from typing import Any
 
+from pfspark import cntext
 from pfspark.model.constants import MAX_TIME
 from pfspark.model.units import UNITS, invalid_value
 
@@ -124,13 +125,8 @@ def is_maintenance_due(maintenance_at: time, since: datetime, now: datetime) -> 
 
 def merge_slots(slots: Iterable[tuple[int, int]]) -> Schedule:
     """Sort and merge ranges into a schedule, dropping empty and reversed ones."""
-    merged: list[tuple[int, int]] = []
-    for start, end in sorted(slot for slot in slots if slot[0] < slot[1]):
-        if merged and start <= merged[-1][1]:
-            merged[-1] = merged[-1][0], max(merged[-1][1], end)
-        else:
-            merged.append((start, end))
-    return tuple(merged)
+    inclusive = cntext.canonical((start, end - 1) for start, end in slots if start < end)
+    return tuple((first, last + 1) for first, last in inclusive)
 
 
 OUT_OF_RANGE = datetime.max.replace(tzinfo=UTC)

@@ -10,6 +10,7 @@ from pfspark.errors import RefusedError, UsageError
 from pfspark.lake.context import LakeContext, When, round_or_time
 from pfspark.lake.editing.edit_writer import append_edits
 from pfspark.lake.reading.snapshots import open_reader
+from pfspark.lake.submission.bulk import writable_org
 from pfspark.lake.wrappers.type_checks import ListOf
 from pfspark.maintenance.hosts.copies import read_copies
 from pfspark.maintenance.restore import Losses, RestorePlan
@@ -47,9 +48,7 @@ class Restores:
             RefusedError: If the store is retired or at another host, or the round precedes a withdrawal or a rejoin.
         """
         context = self._context
-        org = context.resolve_org(org, store)
-        context.check_local(org, store)
-        context.check_not_retired(org, store)
+        org = writable_org(context, org, store)
         backup = context.state(_restore_point(context, to, org).row.round)
         return _restore_plan(context, context.runner.head(), backup, org, store).losses()
 
@@ -105,9 +104,7 @@ def restore_store(
     """Run a restore round; see `Lake.restore`."""
     from pfspark.maintenance import repair
 
-    org = context.resolve_org(org, store)
-    context.check_local(org, store)
-    context.check_not_retired(org, store)
+    org = writable_org(context, org, store)
     backup_round = _restore_point(context, to, org).row.round
     reader = open_reader(context, backup_round, org)
     backup = context.state(backup_round)

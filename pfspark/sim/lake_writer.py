@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any
 
-from pfspark.config.policy import differences, load_profile
+from pfspark.config.policy import differences_text, load_profile
 from pfspark.config.resources import conf_folder
 from pfspark.model.constants import RoundKind
 from pfspark.model.schemas import STATE_TABLES, TABLES
@@ -149,8 +148,8 @@ def open_lake_writer(spark: SparkSession, where: str, scenarios: Sequence[Scenar
 
 def _organization(scenario: Scenario) -> dict[str, Any]:
     policy = scenario.policy.model_copy(update={"interval": scenario.interval})
-    options = differences(policy, load_profile(scenario.profile, conf_folder()))
+    options = differences_text(policy, load_profile(scenario.profile, conf_folder()))
     return {
-        "org": scenario.name, "profile": scenario.profile, "options": json.dumps(options, sort_keys=True),
+        "org": scenario.name, "profile": scenario.profile, "options": options,
         "start": scenario.start, "suspended": False, "at": scenario.start,
     }  # fmt: skip
