@@ -142,7 +142,10 @@ class LakeStore(LakeAccess):
         is_rolled_back: Callable[[], bool],
     ) -> None:
         super().__init__(context, org, name, root_path, root_name)
-        self.root, self.is_rolled_back = root, is_rolled_back
+        self.root, self._is_rolled_back = root, is_rolled_back
+
+    def is_rolled_back(self) -> bool:
+        return self._is_rolled_back()
 
     def folder_names(self, folders: Collection[str]) -> dict[str, str]:
         return stable_names(self._context, self.org, folders)
