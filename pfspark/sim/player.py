@@ -11,7 +11,7 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime
 from itertools import count
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from pyspark.sql import DataFrame, SparkSession
 
@@ -22,7 +22,6 @@ from pfspark.replication import recovery
 from pfspark.replication.advance import advance
 from pfspark.replication.state import SCHEMAS, ReplicationState, due_times
 from pfspark.sim import initial_state, output
-from pfspark.sim.lake_writer import LakeWriter
 from pfspark.sim.run_state import ScenarioRun
 from pfspark.sim.scenario import Scenario
 from pfspark.sim.steps import Step
@@ -33,6 +32,9 @@ from pfspark.spark.graph.dag import rule
 from pfspark.spark.jobs import labels
 from pfspark.spark.scratch.checkpoint import CHECKPOINTS, Materializer
 from pfspark.spark.scratch.scopes import scoped
+
+if TYPE_CHECKING:
+    from pfspark.sim.lake_writer import LakeWriter
 
 
 def play(
