@@ -123,7 +123,6 @@ responders | array<string> | as in messages
 flags | array<string> | as in messages
 at | timestamp | time of sending
 """),
-            derived_from="messages - receipts",
         ),
         Table(
             "in_flight_statuses",
@@ -134,7 +133,6 @@ org | string | organization name
 message_id | string | message ID
 status | array<{STATUS_RANGE}> | as in messages
 """),
-            derived_from="messages - receipts",
         ),
         Table(
             "folder_properties",
@@ -148,7 +146,6 @@ property | string | property name; with object merging also * (the winning versi
 value | string | property value
 stamp | {STAMP} | the change that set it
 """),
-            derived_from="changes of 1-1 that the store holds",
         ),
         Table(
             "hierarchy",
@@ -161,7 +158,6 @@ folder | string | folder ID
 parent | string | parent folder ID; empty for a top-level folder
 dead | boolean | whether the folder or one of its ancestors is deleted (R140)
 """),
-            derived_from="folder_properties",
         ),
         Table(
             "replica_lists",
@@ -174,7 +170,6 @@ folder | string | folder ID
 peer | string | store on the list
 listing | string | listed, removed, gone
 """),
-            derived_from="folder_properties",
         ),
         Table(
             "peer_incarnations",
@@ -187,7 +182,6 @@ folder | string | folder ID
 peer | string | store that holds the replica
 life | bigint | incarnation, from 2
 """),
-            derived_from="labels in messages",
         ),
         Table(
             "backfill_array",
@@ -204,7 +198,6 @@ heard | timestamp | when the gap was detected
 attempt | bigint | number of backfill requests so far
 asked | timestamp | time of the last request; null before the first
 """),
-            derived_from="backfill - applied",
         ),
         Table(
             "peer_contacts",
@@ -219,7 +212,6 @@ sent | timestamp | time of the last message with changes, which shows that the p
 asked | timestamp | time of the last request to the peer (R108)
 silent | timestamp | when the peer counts as unavailable unless a message arrives first (R105)
 """),
-            derived_from="receipts, backfill",
         ),
     ]
 )

@@ -38,14 +38,13 @@ class Column:
 
 @dataclass(frozen=True)
 class Table:
-    """The schema of a table, view or intermediate result, with its row description, key, and writer or source."""
+    """The schema of a table, view or intermediate result, with its row description, key and writer."""
 
     name: str
     row_description: str
     key: tuple[str, ...]
     columns: tuple[Column, ...]
     written_by: str = "round"
-    derived_from: str = ""
 
     @property
     def ddl(self) -> str:

@@ -91,13 +91,6 @@ class SnapshotReader:
         return self.load_next_due()
 
     @cached_property
-    def _resolved(self) -> ReplicationState:
-        state, resolved = self.replication, self.replication.copy()
-        resolved.load_from("edits", lambda: state.evaluator.run_or_plan(store_state.pending_edits(state)))
-        resolved.load_from("replica_lists", lambda: state.evaluator.run_or_plan(store_state.replica_lists(state)))
-        return resolved
-
-    @cached_property
     def selected(self) -> ReplicationState:
         """The state of the selected organizations."""
         return self.replication.restricted(organizations(self.folder_names))
@@ -106,10 +99,6 @@ class SnapshotReader:
     def conflict_methods(self) -> dict[str, int]:
         """Each organization's conflict method for the folders that set none."""
         return {org: policy.conflict for org, policy in self.policies.items()}
-
-    def frame(self, name: str) -> DataFrame:
-        """Return a table of the replication state."""
-        return self.replication.evaluator.user_dataframe(self._resolved.relation(name))
 
     def selection(self, asked: json_records.RecordFilter = json_records.ALL) -> records.Selection:
         """Return the stores and folders that match a filter, for the queries in `query.records`."""
@@ -264,20 +253,6 @@ class SnapshotReader:
         """Return the query behind `gaps`."""
         clock = Relation.of(self.clock(self.at), schema_of("clock"))
         return gaps.query(selection, backfill_events=self.snapshot.relation("backfill", cache=True).node, clock=clock.node)
-
-    def versions(self) -> DataFrame:
-        """Return the item versions that clients can read at each store; see `rules.items.versions`."""
-        evaluator = self.replication.evaluator
-        return evaluator.user_dataframe(evaluator.run_or_plan(store_state.item_versions(self.replication)))
-
-    def quiet(self) -> set[tuple[str, str, str]]:
-        """Return the folders (org, store, folder) that report no conflicts because the last writer wins.
-
-        Raises:
-            LakeError: If there are too many to collect.
-        """
-        rows = self.replication.evaluator.collect(store_state.last_writer_only(self.replication, self.conflict_methods))
-        return {(row["org"], row["store"], row["folder"]) for row in rows.to_pylist()}
 
     def items(self, asked: json_records.RecordFilter = json_records.ALL) -> Iterator[JsonRecord]:
         """Yield each item as each store sees it."""

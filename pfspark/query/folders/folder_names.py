@@ -43,12 +43,7 @@ class FolderNames:
     @cached_property
     def stores(self) -> list[str]:
         """The sorted names of all stores."""
-        return sorted(self.sites)
-
-    @cached_property
-    def sites(self) -> dict[str, str]:
-        """The site of each store, including retired ones."""
-        return {row["store"]: row["site"] for row in self._directory}
+        return sorted(row["store"] for row in self._directory)
 
     @cached_property
     def active_stores(self) -> list[str]:

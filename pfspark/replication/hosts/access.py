@@ -6,7 +6,6 @@ again, and for the reads on which a decision depends: to recover lost rounds, fi
 
 from __future__ import annotations
 
-import logging
 import math
 import re
 from collections.abc import Callable
@@ -23,8 +22,6 @@ from pfspark.spark.runtime import temp_dirs
 from pfspark.storage import failures
 from pfspark.storage.backends.backend import Backend
 from pfspark.storage.sidecars.sidecar_files import SCRATCH
-
-logger = logging.getLogger(__name__)
 
 T = TypeVar("T")
 
