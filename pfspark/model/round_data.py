@@ -24,7 +24,7 @@ class RoundInputs:
 
     `in_flight_statuses` has the status parts of the messages in `in_flight`, and `agenda` the scheduled tasks.
     `ingested_edit_ids` has the IDs of pending edits that were already ingested.
-    `remote`, `confirmed` and `floors` concern only organizations with several hosts, and may be omitted.
+    `remote`, `confirmed` and `floors` concern only organizations with several hosts.
     """
 
     stores: DataFrame
@@ -45,9 +45,9 @@ class RoundInputs:
     agenda: DataFrame
     peer_contacts: DataFrame
     peer_incarnations: DataFrame
-    remote: DataFrame | None = None
-    confirmed: DataFrame | None = None
-    floors: DataFrame | None = None
+    remote: DataFrame
+    confirmed: DataFrame
+    floors: DataFrame
 
     @property
     def trees(self) -> Hierarchy:

@@ -88,7 +88,7 @@ def receive(
     replicas: DataFrame,
     conditions: DataFrame,
     clock: DataFrame,
-    remote: DataFrame | None = None,
+    remote: DataFrame,
 ) -> DataFrame:
     """Return the due edits, with a `reason` for those that are refused immediately.
 
@@ -105,11 +105,8 @@ def receive(
     """
     due = edits.join(clock.select("org", "now"), "org").where(is_due())
     runnable = due.join(conditions.where("down").select(*STORE_KEY), list(STORE_KEY), "left_anti")
-    known_stores = stores.select(*STORE_KEY, F.lit(True).alias("is_local"))
-    if remote is not None:
-        known_stores = known_stores.join(remote, list(STORE_KEY), "left").select(
-            *STORE_KEY, F.col("host").isNull().alias("is_local")
-        )
+    with_hosts = stores.select(*STORE_KEY).join(remote, list(STORE_KEY), "left")
+    known_stores = with_hosts.select(*STORE_KEY, F.col("host").isNull().alias("is_local"))
     ingested_ids = ingested.select("org", "edit_id", F.lit(True).alias("was_ingested")).distinct()
     stale = _stale_resubmissions(runnable, replicas).withColumn("is_stale", F.lit(True))
     is_duplicate = F.coalesce("was_ingested", F.lit(False)) | F.col("is_repeat") | F.col("is_stale").isNotNull()

@@ -65,7 +65,8 @@ def change(ref: str, object: str, action: str, predecessor: str = "", folder: st
 def build_events(messages: Any = (), receipts: Any = (), changes: Any = (), replicas: Any = ()) -> list[Event]:
     inputs = zip(SOURCES, (messages, receipts, changes, replicas), strict=True)
     tables = {name: Relation.of(rows, schema_of(name)).node for name, rows in inputs}
-    return list(read_events(Evaluator(SparkSession.active()), tables, cast(FolderNames, FakeFolderNames())))
+    remote = Relation.empty(schema_of("remote")).node
+    return list(read_events(Evaluator(SparkSession.active()), tables, cast(FolderNames, FakeFolderNames()), remote=remote))
 
 
 # --- listed changes ---

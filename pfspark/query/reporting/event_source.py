@@ -56,15 +56,13 @@ def event_records(reader: SnapshotReader) -> Iterator[JsonRecord]:
 
 
 def read_events(
-    evaluator: Evaluator, tables: Mapping[str, DataFrame], names: FolderNames, *, remote: DataFrame | None = None
+    evaluator: Evaluator, tables: Mapping[str, DataFrame], names: FolderNames, *, remote: DataFrame
 ) -> Iterator[Event]:
     """Yield the events of one organization by time and store, incoming ones first. `tables` has a node for each of `SOURCES`.
 
     The organization's `remote` stores log their messages at their own hosts, so a pulled message has only an incoming event.
     """
-    logged = _message_events(tables["messages"], receipts=tables["receipts"])
-    if remote is not None:
-        logged = _at_local_stores(logged, remote=remote)
+    logged = _at_local_stores(_message_events(tables["messages"], receipts=tables["receipts"]), remote=remote)
     result = _with_changes(logged, _replica_events(tables["replicas"]), changes=tables["changes"])
 
     def rows() -> Iterator[JsonRecord]:

@@ -89,16 +89,11 @@ class _PeerFindings(NamedTuple):
 
 
 def examine(
-    head: Head,
-    org: str,
-    peers: Sequence[Peer],
-    *,
-    has_lost_rounds: bool,
-    on_failure: Callable[[Peer, PeerError], None] | None = None,
+    head: Head, org: str, peers: Sequence[Peer], *, has_lost_rounds: bool, on_failure: Callable[[Peer, PeerError], None]
 ) -> Findings | None:
     """Compare this lake with its peers. Return None if there is nothing to recover.
 
-    A peer that fails is passed to `on_failure` and counts as unreachable. Without a callback, its `PeerError` is raised.
+    A peer that fails is passed to `on_failure` and counts as unreachable.
     """
     if not has_lost_rounds and not any(peer.withdrawn for peer in peers):
         return None
@@ -113,8 +108,6 @@ def examine(
         try:
             found[peer.host] = read_peer(head.snapshot.tables, peer, step)
         except PeerError as error:
-            if on_failure is None:
-                raise
             on_failure(peer, error)
     held_by_peers = reduce(Relation.union, (each.held for each in found.values()), Relation.empty(schema_of("changes")))
     local_changes, edits = rollback.numbered_by(changes, stores=local_stores), head.snapshot.relation("edits", cache=True).node
