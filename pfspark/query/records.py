@@ -19,6 +19,7 @@ from pfspark.replication.state import ReplicationState, organizations, times
 from pfspark.rules import referral, status
 from pfspark.rules import state as state_rules
 from pfspark.rules.dataframe_ops import in_folders, keys_of, materialized, union_all
+from pfspark.rules.scope import distinct_folders
 from pfspark.spark.data.relation import Relation
 from pfspark.spark.execution.evaluator import Evaluator
 from pfspark.spark.graph.dag import rule
@@ -116,7 +117,7 @@ class Selection:
             labels = _matching_names(labels, names=names.node)
         self.labels = run(labels).node
         if folders is not None:
-            self.scope = run(_folder_keys(self.labels))
+            self.scope = run(distinct_folders(self.labels))
             self.state = state.restricted(self.scope)
 
     def query(self, node: DataFrame, *values: str, order: tuple[str, ...] = _BY_PATH) -> Query:
@@ -137,11 +138,6 @@ def _labels(paths: DataFrame, replicas: DataFrame, *, times: DataFrame) -> DataF
 @rule(like="labels")
 def _matching_names(labels: DataFrame, *, names: DataFrame) -> DataFrame:
     return labels.join(names, "org").where("name in (path, folder)").drop("name").distinct()
-
-
-@rule("org string, folder string")
-def _folder_keys(labels: DataFrame) -> DataFrame:
-    return labels.select(*FOLDER_KEY).distinct()
 
 
 @rule(like="rows", adds=_LABEL)

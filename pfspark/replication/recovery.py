@@ -12,7 +12,7 @@ from pfspark.model.keys import STORE_KEY
 from pfspark.model.state_schemas import REPLACEMENT_KEYS
 from pfspark.replication import tree_rebuild
 from pfspark.replication.state import SCHEMAS, ReplicationState, organizations, times
-from pfspark.rules import restore, startup, transfer, transitions
+from pfspark.rules import hierarchy, restore, startup, transfer, transitions
 from pfspark.rules.dataframe_ops import union_all
 from pfspark.spark.data.relation import Relation
 from pfspark.spark.graph.dag import rule
@@ -44,7 +44,7 @@ def admit(state: ReplicationState, round_times: Mapping[str, datetime], reconfig
                 local_stores, hierarchies=hierarchies, remote=remote, reactivated=reactivated, clocks=clocks
             ),
             "replica_lists": transitions.difference(
-                lists, startup.hierarchy_lists(stores), key=REPLACEMENT_KEYS["replica_lists"]
+                lists, hierarchy.hierarchy_list(stores), key=REPLACEMENT_KEYS["replica_lists"]
             ),
         }
     )

@@ -65,6 +65,7 @@ def without_copy(ids: DataFrame, *, changes: tuple[DataFrame, ...], copies: tupl
     return remaining
 
 
+@rule(like="receipts")
 def refused(receipts: DataFrame) -> DataFrame:
     """Return the receipts of rejected edits, excluding duplicates of edits that were already ingested."""
     rejected = receipts.where(F.col("edit_id").isNotNull() & (F.col("outcome") == Outcome.REFUSED))

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from functools import reduce
-
 from pyspark.sql import Column, DataFrame, Window
 from pyspark.sql import functions as F
 
@@ -99,12 +97,6 @@ def status_requests(inquiries: DataFrame) -> DataFrame:
         F.array().cast("array<string>")
     )
     return as_drafts(requests.withColumn("flags", flags), type=MessageType.STATUS_REQUEST)
-
-
-@rule("drafts", inline=True)
-def all_drafts(*drafts: DataFrame) -> DataFrame:
-    """Return the union of all drafts of a round."""
-    return reduce(DataFrame.unionByName, drafts)
 
 
 @rule("senders", inline=True)

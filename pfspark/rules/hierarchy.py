@@ -245,6 +245,7 @@ def lists(folder_properties: DataFrame, *, folders: DataFrame) -> DataFrame:
     )
 
 
+@rule("replica_lists")
 def hierarchy_list(stores: DataFrame) -> DataFrame:
     """Return each store's replica list for the hierarchy: all stores that are not retired (R2, R3)."""
     members = stores.where("not retired").select(*STORE_KEY)

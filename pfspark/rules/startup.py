@@ -7,7 +7,6 @@ from pyspark.sql import functions as F
 
 from pfspark.model.constants import HIERARCHY, LIVE, ReplicaStatus, TaskKind
 from pfspark.model.keys import REPLICA_KEY, STORE_KEY
-from pfspark.rules import hierarchy
 from pfspark.spark.graph.dag import rule
 
 
@@ -31,12 +30,6 @@ def join_requests(
     established = hierarchies.select(*STORE_KEY).join(reactivated, list(STORE_KEY), "left_anti")
     members = _members(stores, clocks).join(hierarchies.select("org").union(remote.select("org")), "org", "left_semi")
     return _tasks(members.join(established, list(STORE_KEY), "left_anti"), TaskKind.ASK, since=F.lit(None))
-
-
-@rule("replica_lists")
-def hierarchy_lists(stores: DataFrame) -> DataFrame:
-    """Return each store's replica list for the hierarchy: all stores that are not retired."""
-    return hierarchy.hierarchy_list(stores)
 
 
 @rule("tasks")

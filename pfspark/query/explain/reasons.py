@@ -16,7 +16,7 @@ from pfspark.model.keys import REPLICA_KEY, STORE_KEY
 from pfspark.model.output_schemas import RECORD_SCHEMAS, JsonRecord
 from pfspark.query import json_records
 from pfspark.query.explain.causes import next_round_at
-from pfspark.query.explain.subjects import edit_reference
+from pfspark.rules.edit_refs import own_item
 from pfspark.spark.graph.dag import rule
 
 HELD_CAUSES = (Cause.HERE, Cause.SUPERSEDED, Cause.DELETED, Cause.EXPIRED, Cause.LOSER)
@@ -138,7 +138,7 @@ def findings(explained: DataFrame, edits: DataFrame, *, conditions: DataFrame, g
     is_pending = F.col("reason").isNull()
     columns = {
         "cause": F.when(is_pending, Cause.NOT_TAKEN_IN).otherwise(Cause.REFUSED),
-        "item": F.when(F.col("name") != "", F.col("name")).otherwise(edit_reference()),
+        "item": F.when(F.col("name") != "", F.col("name")).otherwise(own_item()),
         "since": F.when(is_pending, F.col("at")).otherwise(F.col("refused_at")),
         "submitted": F.col("at"),
         "other_store": F.col("edit_store"),

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from pyspark.sql import Column, DataFrame
+from pyspark.sql import DataFrame
 from pyspark.sql import functions as F
 
 from pfspark import cnset, cntext
@@ -13,7 +13,7 @@ from pfspark.model.constants import Listing
 from pfspark.model.keys import EDIT_KEY, FOLDER_KEY, OBJECT_KEY, REPLICA_KEY, REPLICA_ORIGIN_KEY, STORE_KEY
 from pfspark.model.output_schemas import JsonRecord
 from pfspark.rules import intake
-from pfspark.rules.edit_refs import resolve_ids
+from pfspark.rules.edit_refs import own_item, resolve_ids
 from pfspark.spark.data.relation import Relation
 from pfspark.spark.graph.dag import rule
 
@@ -101,17 +101,12 @@ def item_ranges(questions: DataFrame, *, changes: DataFrame) -> DataFrame:
     """
     wanted = questions.select(*REPLICA_KEY, "item")
     by_name = changes.select(*OBJECT_KEY, F.col("name").alias("item")).join(wanted, [*FOLDER_KEY, "item"])
-    by_edit = changes.select(*OBJECT_KEY, "at", edit_reference().alias("item")).join(wanted, [*FOLDER_KEY, "item"])
+    by_edit = changes.select(*OBJECT_KEY, "at", own_item().alias("item")).join(wanted, [*FOLDER_KEY, "item"])
     # An edit ID may be reused, and then refers to the latest item.
     latest = by_edit.groupBy(*REPLICA_KEY).agg(F.max_by("object", F.struct("at", "object")).alias("object"))
     objects = by_name.select(*REPLICA_KEY, "object").unionByName(latest).distinct()
     versions = changes.join(objects, list(OBJECT_KEY)).select(*REPLICA_ORIGIN_KEY, *cnset.alone())
     return cnset.canonical(versions.unionByName(questions.select(*REPLICA_KEY, F.inline("numbers"))), REPLICA_ORIGIN_KEY)
-
-
-def edit_reference() -> Column:
-    """Return `@` followed by the row's edit ID."""
-    return F.concat(F.lit("@"), "edit_id")
 
 
 @rule("name string", needs=("questions", "changes"))
@@ -136,7 +131,7 @@ def resolve_folder_refs(edits: DataFrame, *, changes: DataFrame) -> DataFrame:
 @rule(like="edits", adds="reason string, refused_at timestamp", needs=("edits", "refusals"))
 def refused_edits(edits: DataFrame, *, refusals: DataFrame, questions: DataFrame) -> DataFrame:
     """Return the refused edits that a question names, in any folder."""
-    named_edits = intake.well_formed(edits).withColumn("edit_name", F.explode(F.array("name", edit_reference())))
+    named_edits = intake.well_formed(edits).withColumn("edit_name", F.explode(F.array("name", own_item())))
     wanted = named_edits.join(questions.select("org", F.col("item").alias("edit_name")), ["org", "edit_name"], "left_semi")
     return wanted.drop("edit_name").join(refusals.select(*EDIT_KEY, "reason", F.col("at").alias("refused_at")), list(EDIT_KEY))
 
@@ -147,7 +142,7 @@ def matching_edits(edits: DataFrame, *, questions: DataFrame) -> DataFrame:
     if "reason" not in edits.columns:
         edits = edits.withColumns({"reason": F.lit(None).cast("string"), "refused_at": F.lit(None).cast("timestamp")})
     candidates = edits.select(*FOLDER_KEY, "edit_id", F.col("store").alias("edit_store"), "name", "at", "reason", "refused_at")
-    matches = F.col("item").isNull() | (F.col("item") == F.col("name")) | (F.col("item") == edit_reference())
+    matches = F.col("item").isNull() | (F.col("item") == F.col("name")) | (F.col("item") == own_item())
     return candidates.join(questions.select(*REPLICA_KEY, "item"), list(FOLDER_KEY)).where(matches).drop("item")
 
 

@@ -129,7 +129,7 @@ def _unnumbered_edits(context: Context, questions: Relation, refusal_questions: 
     changes = context.state.node("changes")
     parts = [subjects.matching_edits(store_state.pending_edits(context.state), questions=questions.node)]
     if not refusal_questions.is_empty:
-        refusals = edit_refusals(context.history("receipts").node)
+        refusals = resubmission.refused(context.history("receipts").node)
         refused = subjects.refused_edits(context.history("edits").node, refusals=refusals, questions=refusal_questions.node)
         parts.append(
             subjects.matching_edits(subjects.resolve_folder_refs(refused, changes=changes), questions=refusal_questions.node)
@@ -161,9 +161,3 @@ def refused_ranges(receipts: DataFrame, messages: DataFrame) -> DataFrame:
     return refused.join(
         messages.select(*MESSAGE_KEY, F.col("store").alias("other_store"), F.inline("carries")), list(MESSAGE_KEY)
     )
-
-
-@rule(like="receipts")
-def edit_refusals(receipts: DataFrame) -> DataFrame:
-    """Return the receipts of refused edits."""
-    return resubmission.refused(receipts)

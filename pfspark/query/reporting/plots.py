@@ -6,6 +6,7 @@ import sys
 from collections.abc import Iterable, Mapping
 from datetime import datetime
 from itertools import groupby
+from operator import itemgetter
 from typing import TYPE_CHECKING, Any
 
 from pfspark import cntext
@@ -97,7 +98,8 @@ def timeline(hops: Iterable[Mapping[str, Any]], title: str = "") -> Figure:
             line = {"color": _color([hop]), "width": 1.5, "dash": "dot" if _color([hop]) == MISSING else "solid"}
             ends = {"x": [begin["at"], hop["at"]], "y": [begin["store"], hop["store"]]}
             figure.add_trace(Scatter(**ends, mode="lines", line=line, hoverinfo="skip", showlegend=False))
-    for (at, store), group in groupby(sorted(events, key=lambda hop: (hop["at"], stores.index(hop["store"]))), _time_and_store):
+    ordered = sorted(events, key=lambda hop: (hop["at"], stores.index(hop["store"])))
+    for (at, store), group in groupby(ordered, itemgetter("at", "store")):
         simultaneous = list(group)
         figure.add_trace(Scatter(
             x=[at], y=[store], mode="markers+text", text=["<br>".join(hop["what"] for hop in simultaneous)],
@@ -112,10 +114,6 @@ def timeline(hops: Iterable[Mapping[str, Any]], title: str = "") -> Figure:
 
 def _parse_time(at: str | datetime) -> datetime:
     return datetime.fromisoformat(at) if isinstance(at, str) else at
-
-
-def _time_and_store(hop: Mapping[str, Any]) -> tuple[datetime, str]:
-    return hop["at"], hop["store"]
 
 
 def _color(hops: Iterable[Mapping[str, Any]]) -> str:

@@ -6,7 +6,7 @@ from pyspark.sql import DataFrame, Window
 from pyspark.sql import functions as F
 
 from pfspark import cnset, cntext
-from pfspark.model.constants import TRANSFER_REFUSALS, BackfillStep, Entry, Flag, Outcome, Reason, ReplicaStatus
+from pfspark.model.constants import VERIFICATION_FAILURES, BackfillStep, Entry, Flag, Outcome, ReplicaStatus
 from pfspark.model.keys import REPLICA_KEY, REPLICA_ORIGIN_KEY, REPLICA_RANGE_KEY, STORE_KEY
 from pfspark.query.explain.why_queries import own_entries
 from pfspark.spark.graph.dag import rule
@@ -78,8 +78,7 @@ def with_losses(sent: DataFrame, receipts: DataFrame) -> DataFrame:
 
     A delivery from another host that failed verification counts as lost too.
     """
-    unverified = [str(reason) for reason in TRANSFER_REFUSALS if reason != Reason.NO_REPLICA_HERE]
-    lost = receipts.where((F.col("outcome") == Outcome.LOST) | F.col("reason").isin(unverified))
+    lost = receipts.where((F.col("outcome") == Outcome.LOST) | F.col("reason").isin(*VERIFICATION_FAILURES))
     losses = lost.select("org", "message_id", F.col("store").alias("peer"), F.col("reason").alias("lost"))
     return sent.join(losses, ["org", "message_id", "peer"], "left")
 

@@ -25,6 +25,7 @@ from pfspark.replication.state import ReplicationState, organizations
 from pfspark.rules import removal
 from pfspark.rules import state as state_rules
 from pfspark.rules.dataframe_ops import union_all
+from pfspark.rules.scope import distinct_folders
 from pfspark.spark.data.matches import GreaterThan
 from pfspark.spark.data.relation import Relation
 from pfspark.spark.graph.dag import rule
@@ -149,7 +150,7 @@ def kept_replicas(state: ReplicationState, org: str, peers: Sequence[Peer]) -> i
     released = evaluator.run(_released(state.restricted(organizations([org])).node("replicas")))
     if released.is_empty:
         return 0
-    all_hosts = with_peers(state, peers, HOLDINGS, evaluator.run(_folder_keys(released.node)))
+    all_hosts = with_peers(state, peers, HOLDINGS, evaluator.run(distinct_folders(released.node)))
     applied, empty = (store_state.held(all_hosts, entry) for entry in (Entry.APPLIED, Entry.EMPTY))
     erasable = evaluator.run(removal.erase(all_hosts.node("replicas"), due=released.node, applied=applied, empty=empty))
     return (released.count or 0) - (erasable.count or 0)
@@ -219,11 +220,6 @@ def has_unknown_folders(state: ReplicationState, peer: Snapshot, org: str) -> bo
 @rule("keys")
 def _released(replicas: DataFrame) -> DataFrame:
     return replicas.where(F.col("standing") == ReplicaStatus.DELETE_NOW).select(*REPLICA_KEY)
-
-
-@rule("org string, folder string")
-def _folder_keys(replicas: DataFrame) -> DataFrame:
-    return replicas.select(*FOLDER_KEY).distinct()
 
 
 @rule("org string, store string")

@@ -15,7 +15,7 @@ from pfspark import cnset
 from pfspark.model.constants import HIERARCHY, PARENT, Entry, ReplicaStatus
 from pfspark.model.keys import FOLDER_KEY, REPLICA_KEY, REPLICA_ORIGIN_KEY, REPLICA_RANGE_KEY, STORE_KEY
 from pfspark.replication.state import ReplicationState
-from pfspark.rules import edit_refs, hierarchy, intake, items, sending, source_ranking, startup, status, transfer
+from pfspark.rules import edit_refs, hierarchy, intake, items, sending, source_ranking, status, transfer
 from pfspark.rules import state as state_rules
 from pfspark.rules.dataframe_ops import in_folders, materialized, union_all
 from pfspark.spark.data.relation import Relation
@@ -47,7 +47,7 @@ def replica_lists(state: ReplicationState) -> DataFrame:
 
 @rule("replica_lists", inline=True)
 def _current_lists(lists: DataFrame, stores: DataFrame) -> DataFrame:
-    return lists.where(F.col("folder") != HIERARCHY).unionByName(startup.hierarchy_lists(stores))
+    return lists.where(F.col("folder") != HIERARCHY).unionByName(hierarchy.hierarchy_list(stores))
 
 
 def held(state: ReplicationState, entry: Entry = Entry.APPLIED) -> DataFrame:

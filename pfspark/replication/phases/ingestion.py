@@ -103,7 +103,7 @@ def apply_replica_lists(
 
 
 @dataclass(frozen=True, kw_only=True)
-class Edits:
+class Edits(ReplicaUpdates):
     """All edits of the round, and the hierarchy and replicas that result from them."""
 
     received: DataFrame
@@ -122,12 +122,6 @@ class Edits:
     """The part of `trees` that the edits changed."""
     updated: Hierarchy
     """The part of `trees` that either messages or edits changed."""
-    replicas: DataFrame
-    """All replicas after the last transition of the round."""
-    with_departing: DataFrame
-    """All replicas, with those released in this round still delete pending, so that they can send their last messages."""
-    transitions: DataFrame
-    """All status transitions of the round."""
 
 
 @phase
@@ -153,9 +147,7 @@ def ingest_item_edits(
         trees=hierarchy_edits.trees,
         changed=hierarchy_edits.changed,
         updated=overlay_trees(merged.changed, hierarchy_edits.changed, updated),
-        replicas=replica_updates.replicas,
-        with_departing=replica_updates.with_departing,
-        transitions=replica_updates.transitions,
+        **vars(replica_updates),
     )
 
 

@@ -60,7 +60,7 @@ def send_messages(
     clock: DataFrame,
 ) -> DataFrame:
     """Address all messages of the round, attach the sender's status to each, and apply simulated faults."""
-    drafts = addressing.all_drafts(
+    drafts = union_all(
         addressing.changes(packed.messages, recipients=sending.recipients(dirty_state.lists)),
         addressing.backfill_responses(packed.messages),
         addressing.backfill_requests(gaps.requests),
