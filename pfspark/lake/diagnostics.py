@@ -20,6 +20,7 @@ from pfspark.model.constants import HIERARCHY
 from pfspark.model.output_schemas import RECORD_SCHEMAS, JsonRecord
 from pfspark.model.units import unknown_name
 from pfspark.query.folders import folder_refs
+from pfspark.query.json_records import of_row
 from pfspark.query.lookup import Lookup
 from pfspark.query.reader import SnapshotReader
 from pfspark.replication.state import organizations, times
@@ -177,7 +178,7 @@ def diff_records(
 
     reader, differences = _diff(context, before, after, store, folder, org)
     return check_if_empty(
-        context, map(diff.record, reader.replication.evaluator.records(differences, diff.SORT)), store, after, org
+        context, (of_row("diff", row) for row in reader.replication.evaluator.records(differences, diff.SORT)), store, after, org
     )
 
 

@@ -14,7 +14,7 @@ from pyspark.sql import functions as F
 from pfspark import cntext
 from pfspark.model.constants import Flag, Outcome
 from pfspark.model.keys import EDIT_KEY
-from pfspark.model.output_schemas import JsonRecord
+from pfspark.model.output_schemas import RECORD_SCHEMAS, JsonRecord
 from pfspark.query import records
 from pfspark.query.folders.folder_names import FolderNames
 from pfspark.query.folders.paths import with_paths
@@ -25,9 +25,6 @@ from pfspark.spark.data.relation import Relation
 from pfspark.spark.graph.dag import rule
 
 TYPE_ORDER = {kind: index for index, kind in enumerate(("0x2", "0x4", "0x8", "0x80000002", "0x80000004", "0x10", "0x20"))}
-
-_OPTIONAL_KEYS = ("id", "properties")
-_MAP_KEYS = ("reported", "replicas", "peers")
 
 
 def set_of(ranges: Iterable[Mapping[str, Any]]) -> cntext.CnSet:
@@ -91,17 +88,24 @@ ALL = RecordFilter()
 
 def of_query(kind: str, query: records.Query) -> Iterator[JsonRecord]:
     """Stream the rows of a query as records of one kind."""
-    for row in query.rows():
-        record = {"org": row.pop("org"), "at": format_time(row.pop("at")), "kind": kind}
-        for name, value in row.items():
-            if value is not None or name not in _OPTIONAL_KEYS:
-                record[name] = _json_value(dict(value) if name in _MAP_KEYS else value)
-        yield record
+    return (of_row(kind, row) for row in query.rows())
+
+
+def of_row(kind: str, row: Mapping[str, Any]) -> JsonRecord:
+    """Convert a row to a record with the keys that its kind declares. An optional key is left out if it is null."""
+    record = {"org": row["org"], "at": row["at"], "kind": kind}
+    for key in RECORD_SCHEMAS[kind].keys:
+        name = key.name.removesuffix("?")
+        if row[name] is not None or name == key.name:
+            record[name] = _json_value(dict(row[name]) if key.type.startswith("map<") else row[name])
+    return record
 
 
 def _json_value(value: Any) -> Any:
     if isinstance(value, dict):
         return {name: _json_value(each) for name, each in value.items()}
+    if isinstance(value, list):
+        return [*map(_json_value, value)]
     return format_time(value) if isinstance(value, datetime) else value
 
 

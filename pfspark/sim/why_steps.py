@@ -13,6 +13,7 @@ from pfspark.config.schedules import RoundGrid
 from pfspark.model.keys import STORE_KEY
 from pfspark.model.output_schemas import JsonRecord
 from pfspark.query.explain import reasons, subjects, why_queries
+from pfspark.query.json_records import of_row
 from pfspark.replication.state import SCHEMAS, ReplicationState, organizations, times
 from pfspark.rules.dataframe_ops import materialized
 from pfspark.sim import initial_state
@@ -89,7 +90,7 @@ class WhyHistory:
             targets = subjects.relation((*replica, step["item"]) for replica, step in batch.items())
             results = why_queries.compute_findings(context, targets, all_refusals=True)
             for row in self._evaluator.records(reasons.describe(results.node), reasons.SORT):
-                records[batch[row["org"], row["store"], row["folder_id"]]["place"]].append(reasons.record(row))
+                records[batch[row["org"], row["store"], row["folder_id"]]["place"]].append(of_row("why", row))
         for position in sorted(records):
             yield from records[position]
 

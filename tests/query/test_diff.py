@@ -9,6 +9,7 @@ from pyspark.sql import SparkSession
 
 from pfspark.model.constants import STORE_GENERATED, WHOLE_OBJECT
 from pfspark.query.folders.paths import folder_paths
+from pfspark.query.json_records import of_row
 from pfspark.query.state import diff
 from pfspark.replication.state import ReplicationState, times
 from pfspark.spark.data.conversion import rows_of
@@ -48,7 +49,7 @@ def test_folders_with_same_path_are_distinguished_by_id(spark: SparkSession) -> 
         described = diff.describe(rows.node, paths=later, earlier_paths=earlier, times=at.node)
         return {
             (row["org"], row["store"], row["folder_id"]): {
-                key: value for key, value in diff.record(row).items() if key in ("folder", "id")
+                key: value for key, value in of_row("diff", row).items() if key in ("folder", "id")
             }
             for row in Evaluator(spark).records(described, diff.SORT)
         }

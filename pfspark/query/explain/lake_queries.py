@@ -15,6 +15,7 @@ from pfspark.model.constants import Hop, RoundKind
 from pfspark.model.intermediate_schemas import INTERMEDIATE_SCHEMAS
 from pfspark.model.output_schemas import JsonRecord
 from pfspark.model.units import TICK, did_you_mean
+from pfspark.query import json_records
 from pfspark.query.explain import hops, hosts, reasons, remote_stores, source_candidates, subjects, trace, why_queries
 from pfspark.query.folders import folder_refs
 from pfspark.query.folders.remote_paths import paths_at_all_stores
@@ -86,7 +87,7 @@ def _questions(
 
 def why_records(reader: SnapshotReader, described: DataFrame) -> Iterator[JsonRecord]:
     """Stream the result of `why` as JSON records."""
-    return map(reasons.record, reader.replication.evaluator.records(described, reasons.SORT))
+    return (json_records.of_row("why", row) for row in reader.replication.evaluator.records(described, reasons.SORT))
 
 
 def _context(reader: SnapshotReader, orgs: Sequence[str]) -> why_queries.Context:

@@ -14,7 +14,6 @@ from pfspark import cnset, cntext
 from pfspark.model.constants import DELETED, HIERARCHY, VERIFICATION_FAILURES, Cause, HostCause, Reason, ReplicaStatus
 from pfspark.model.keys import REPLICA_KEY, STORE_KEY
 from pfspark.model.output_schemas import RECORD_SCHEMAS, JsonRecord
-from pfspark.query import json_records
 from pfspark.query.explain.causes import next_round_at
 from pfspark.rules.edit_refs import own_item
 from pfspark.spark.graph.dag import rule
@@ -315,29 +314,6 @@ def sentence(template: str) -> Column:
 def aliased(columns: Mapping[str, Column]) -> list[Column]:
     """Alias each column with its key."""
     return [column.alias(name) for name, column in columns.items()]
-
-
-def record(row: JsonRecord) -> JsonRecord:
-    """Convert a row of `describe` to a JSON record."""
-    return {
-        "org": row["org"],
-        "at": json_records.format_time(row["at"]),
-        "kind": "why",
-        "store": row["store"],
-        "folder": row["folder"],
-        **({"id": row["id"]} if row["id"] else {}),
-        "item": row["item"],
-        "here": row["here"],
-        "cause": row["cause"],
-        "since": json_records.format_optional_time(row["since"]),
-        "says": row["says"],
-        "next": row["next"] and _with_formatted_time(row["next"]),
-        "because": [*map(_with_formatted_time, row["because"])],
-    }
-
-
-def _with_formatted_time(fields: JsonRecord) -> JsonRecord:
-    return {**fields, "at": json_records.format_optional_time(fields["at"])}
 
 
 def counted(found: Iterable[JsonRecord]) -> Iterator[JsonRecord]:

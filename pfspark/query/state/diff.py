@@ -8,8 +8,7 @@ from pyspark.sql import functions as F
 from pfspark import cnset
 from pfspark.model.constants import REPLICA_PREFIX, WHOLE_OBJECT
 from pfspark.model.keys import REPLICA_KEY, REPLICA_ORIGIN_KEY, STORE_KEY
-from pfspark.model.output_schemas import RECORD_SCHEMAS, JsonRecord
-from pfspark.query import json_records
+from pfspark.model.output_schemas import RECORD_SCHEMAS
 from pfspark.query.state import store_state
 from pfspark.replication.state import ReplicationState
 from pfspark.rules import state, transfer
@@ -64,19 +63,6 @@ def describe(differences: DataFrame, *, paths: DataFrame, earlier_paths: DataFra
         F.when(is_shared, F.col("folder")).otherwise(label["id"]).alias("id"), F.col("folder").alias("folder_id"),
         F.array_position(F.lit(list(KINDS)), F.col("what")).alias("rank"),
     )  # fmt: skip
-
-
-def record(row: JsonRecord) -> JsonRecord:
-    """Convert a row of `describe` to a JSON record."""
-    return {
-        "org": row["org"],
-        "at": json_records.format_time(row["at"]),
-        "kind": "diff",
-        "store": row["store"],
-        "folder": row["folder"],
-        **({"id": row["id"]} if row["id"] else {}),
-        **{name: row[name] for name in ("what", "name", "before", "after")},
-    }
 
 
 @rule(like="folder_properties", inline=True)
