@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Mapping
 from datetime import datetime, timedelta
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from pfspark.errors import UsageError
 from pfspark.model.output_schemas import JsonRecord
@@ -17,7 +17,7 @@ from pfspark.replication.state import ReplicationState, times
 from pfspark.storage.snapshot import Snapshot
 
 if TYPE_CHECKING:
-    from prometheus_client import CollectorRegistry, Metric
+    from prometheus_client import Metric
 
 STALE_AFTER = timedelta(days=1)
 """The age at which a peer's reported state counts as stale.
@@ -142,24 +142,6 @@ def _syncs(snapshot: Snapshot, state: ReplicationState, orgs: Collection[str]) -
                 yield name, {label: table[label] for label in TABLE_LABELS}, values[key]
 
 
-class _SyncCollector:
-    """Reads the gauges of syncs for each scrape, because a pass that writes or fails causes no round, and therefore no update."""
-
-    source: tuple[Snapshot, ReplicationState, list[str]] | None = None
-
-    def collect(self) -> Iterator[Metric]:
-        from prometheus_client.core import GaugeMetricFamily
-
-        families = {
-            name: GaugeMetricFamily(f"pfspark_{name}", text, labels=labels)
-            for gauges, labels in ((SYNC_GAUGES, SYNC_LABELS), (TABLE_GAUGES, TABLE_LABELS))
-            for name, (text, _) in gauges.items()
-        }
-        for name, labels, value in _syncs(*self.source) if self.source else ():
-            families[name].add_metric([*labels.values()], value)
-        yield from families.values()
-
-
 class Metrics:
     """A Prometheus registry with the gauge values of the last update."""
 
@@ -170,33 +152,33 @@ class Metrics:
             UsageError: If prometheus-client is not installed.
         """
         try:
-            from prometheus_client import CollectorRegistry, Gauge
+            from prometheus_client import CollectorRegistry
         except ImportError:
             raise UsageError(
                 "Metrics require prometheus-client. Run `pip install '.[metrics]'` in a clone of the repository."
             ) from None
-        self.registry: CollectorRegistry = CollectorRegistry()
-        self._syncs = _SyncCollector()
-        self.registry.register(self._syncs)
-        self._gauges: dict[str, Any] = {
-            name: Gauge(f"pfspark_{name}", help_text, labels, registry=self.registry)
-            for name, (help_text, labels) in GAUGES.items()
-        }
+        self._gauges: Mapping[str, tuple[str, object]] = {**SYNC_GAUGES, **TABLE_GAUGES, **GAUGES}
+        self._values: list[tuple[str, Mapping[str, str], float]] = [("rounds", {}, 0), ("round_seconds", {}, 0)]
+        self._syncs: tuple[Snapshot, ReplicationState, list[str]] | None = None
+        self.registry = CollectorRegistry()
+        self.registry.register(self)
 
     def update(self, reader: SnapshotReader) -> None:
         """Set the gauges to the reader's values, and remove the series that no longer exist."""
-        from prometheus_client import Gauge
+        self._syncs = reader.snapshot, reader.replication.copy(), [*reader.at]
+        if reader.hosts:
+            self._gauges = {**self._gauges, **PEER_GAUGES}
+        self._values = [*gauge_values(reader)]  # reading the peers can be slow, and scrapes continue meanwhile
 
-        self._syncs.source = reader.snapshot, reader.replication.copy(), [*reader.at]
-        values = [*gauge_values(reader)]  # reading the peers can be slow, and scrapes continue meanwhile
-        for name, (help_text, _) in PEER_GAUGES.items():
-            if reader.hosts and name not in self._gauges:
-                self._gauges[name] = Gauge(f"pfspark_{name}", help_text, ("org", "peer"), registry=self.registry)
-        for name, gauge in self._gauges.items():
-            if name in PEER_GAUGES or GAUGES[name][1]:
-                gauge.clear()
+    def collect(self) -> Iterator[Metric]:
+        """Yield the gauges for a scrape. Those of syncs are read now, because a pass that writes or fails causes no round."""
+        from prometheus_client.core import GaugeMetricFamily
+
+        values = [*(_syncs(*self._syncs) if self._syncs else ()), *self._values]
+        families = {name: GaugeMetricFamily(f"pfspark_{name}", text) for name, (text, _) in self._gauges.items()}
         for name, labels, value in values:
-            (self._gauges[name].labels(**labels) if labels else self._gauges[name]).set(value)
+            families[name].add_sample(f"pfspark_{name}", dict(labels), value)
+        yield from families.values()
 
     def text(self) -> str:
         """Return the metrics in the Prometheus text format."""
