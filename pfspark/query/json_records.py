@@ -93,7 +93,7 @@ def of_query(kind: str, query: records.Query) -> Iterator[JsonRecord]:
 
 def of_row(kind: str, row: Mapping[str, Any]) -> JsonRecord:
     """Convert a row to a record with the keys that its kind declares. An optional key is left out if it is null."""
-    record = {"org": row["org"], "at": row["at"], "kind": kind}
+    record: JsonRecord = {"org": None, "at": None, "kind": kind}  # these keys come first
     for key in RECORD_SCHEMAS[kind].keys:
         name = key.name.removesuffix("?")
         if row[name] is not None or name == key.name:
