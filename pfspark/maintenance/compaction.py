@@ -17,10 +17,9 @@ from pfspark import cnset
 from pfspark.model.constants import Outcome, RoundKind
 from pfspark.model.keys import CNSET_KEY, FOLDER_KEY, PEER_KEY, REPLICA_KEY, STORE_KEY
 from pfspark.model.schemas import STATE_TABLES, TABLES
-from pfspark.replication.directory import newest
 from pfspark.replication.hosts.polling import ledger_digests
 from pfspark.replication.restore_history import last_restores
-from pfspark.replication.state_rebuild import backfill_array, creation_rounds, pending_tasks, per_store_rows
+from pfspark.replication.state_rebuild import backfill_array, creation_rounds, newest, pending_tasks, per_store_rows
 from pfspark.rules import transitions
 from pfspark.rules.dataframe_ops import union_all
 from pfspark.spark.data.relation import Relation
@@ -111,7 +110,7 @@ def needed_backfill_events(
     gaps = backfill_array(
         backfill_events,
         state_table=state_table,
-        replicas=newest(replicas, REPLICA_KEY, "round"),
+        replicas=newest(replicas, key=REPLICA_KEY),
         created=creation_rounds(replicas),
     )
     received = receipts.where(F.col("message_id").isNotNull() & (F.col("outcome") != Outcome.LOST))

@@ -12,8 +12,6 @@ from typing import Any, NamedTuple
 
 import pyarrow as pa
 import pyarrow.compute as pc
-from pyspark.sql import Column, DataFrame
-from pyspark.sql import functions as F
 
 from pfspark import cntext
 from pfspark.config.policy import Policy, load_profile, override
@@ -78,11 +76,6 @@ def _retired_stores(stores: pa.Table) -> set[tuple[str, str]]:
 
 def _hashable_rows(rows: pa.Table) -> Iterator[tuple[tuple[str, Any], ...]]:
     return (tuple(row.items()) for row in rows.to_pylist())
-
-
-def newest(rows: DataFrame, key: Sequence[str], by: str | Column) -> DataFrame:
-    """Return the row with the highest `by` value for each key."""
-    return rows.groupBy(*key).agg(F.max_by(F.struct(*rows.columns), by).alias("row")).select("row.*")
 
 
 def object_merge_organizations(organizations: pa.Table) -> pa.Table:

@@ -12,7 +12,6 @@ from pfspark import cnset
 from pfspark.model.constants import CHANGE_MESSAGE_TYPES, BackfillStep, Entry, Outcome, ReplicaStatus
 from pfspark.model.keys import MESSAGE_KEY, PEER_KEY, REPLICA_KEY, REPLICA_ORIGIN_KEY, REPLICA_RANGE_KEY, STORE_KEY, TASK_KEY
 from pfspark.replication import tree_rebuild
-from pfspark.replication.directory import newest
 from pfspark.rules import backfill, hierarchy, intake, state, transfer, transitions
 from pfspark.spark.data.conversion import input_schema
 from pfspark.spark.data.relation import Relation
@@ -140,14 +139,15 @@ def since_erased(rows: DataFrame, *, replicas: DataFrame) -> DataFrame:
 
 
 @rule(like="rows")
-def _newest(rows: DataFrame, *, key: Sequence[str]) -> DataFrame:
-    return newest(rows, key, "round")
+def newest(rows: DataFrame, *, key: Sequence[str]) -> DataFrame:
+    """Return the row of the latest round for each key."""
+    return rows.groupBy(*key).agg(F.max_by(F.struct(*rows.columns), "round").alias("row")).select("row.*")
 
 
 @rule(like="agenda")
 def pending_tasks(agenda: DataFrame) -> DataFrame:
     """Return the latest row of each task that is still pending."""
-    return newest(agenda, TASK_KEY, "round").where("due is not null")
+    return newest(agenda, key=TASK_KEY).where("due is not null")
 
 
 @rule("replica_lists")
@@ -167,7 +167,7 @@ def graph() -> dict[str, DataFrame]:
     """Return the graph that rebuilds the state tables from the history tables."""
     restored = source("restored")
     store_rows = per_store_rows(source, restored)
-    state_table, replicas = state.compacted(store_rows["state"]), _newest(store_rows["replicas"], key=REPLICA_KEY)
+    state_table, replicas = state.compacted(store_rows["state"]), newest(store_rows["replicas"], key=REPLICA_KEY)
     accepted = accepted_messages(without_undone(source("receipts"), undone=source("undone")), messages=source("messages"))
     trees = tree_rebuild.rebuild(source("changes"), state_table=state_table, replicas=replicas, by_object=source("object_merge"))
     unreceived = in_flight(source("messages"), receipts=source("receipts"))

@@ -9,7 +9,6 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any
 
 from pfspark import cntext
@@ -54,17 +53,11 @@ def replids(replicas: Iterable[Row], changes: Iterable[Row] = ()) -> dict[str, i
         replicas: Rows with `store`, `life` and `round`.
         changes: Rows that mention change numbers, such as the ranges in messages, with `origin` and `round`.
     """
-    first: dict[str, int] = {}
-
-    def observe(label: str, round: int) -> None:
-        first[label] = min(round, first.get(label, round))
-
-    for row in replicas:
-        observe(cntext.label(row["store"], row["life"]), row["round"])
-    for row in changes:
-        observe(row["origin"], row["round"])
-    ordered = sorted(first, key=lambda label: (first[label], cntext.label_key(label)))
-    return {label: number for number, label in enumerate(ordered, FIRST_REPLID)}
+    appearances = [(row["round"], cntext.label(row["store"], row["life"])) for row in replicas]
+    appearances += [(row["round"], row["origin"]) for row in changes]
+    appearances.sort(key=lambda each: (each[0], cntext.label_key(each[1])))
+    labels = dict.fromkeys(label for _, label in appearances)
+    return {label: number for number, label in enumerate(labels, FIRST_REPLID)}
 
 
 def event(row: Row, changes: Sequence[Row], names: FolderNames) -> Event:
@@ -73,7 +66,7 @@ def event(row: Row, changes: Sequence[Row], names: FolderNames) -> Event:
     A version that is superseded within the message is not listed; concurrent item versions all are. Events for incoming
     content list no items.
     """
-    at, store = _utc(row["at"]), row["store"]
+    at, store = row["at"], row["store"]
     if row["message_id"] is None:
         return Event(row["event"], at=at, store=store, id=row["folder"], folder=names.path(store, row["folder"]))
     fields = _message_fields(row, store, names)
@@ -118,7 +111,7 @@ def _listed_fields(message: Row, changes: Sequence[Row], viewer: str, names: Fol
             superseded[key] = max(superseded[key], predecessor["cn"])
     rows = sorted((row for row in changes if row["cn"] > superseded[row["object"], row["origin"]]), key=_cn_key)
     items = tuple(
-        ItemEntry(row["object"], format_number(row), one_line(row["name"] or ""), _utc(row["made_at"]))
+        ItemEntry(row["object"], format_number(row), one_line(row["name"] or ""), row["made_at"])
         for row in rows
         if row["action"] != Action.DELETE
     )
@@ -146,7 +139,3 @@ def _precedence(row: Row) -> tuple[Any, ...]:
 
 def _cn_key(row: Row) -> tuple[Any, ...]:
     return cntext.label_key(row["origin"]), row["cn"]
-
-
-def _utc(at: datetime) -> datetime:
-    return at if at.tzinfo else at.replace(tzinfo=UTC)
