@@ -14,9 +14,8 @@ from pfspark import cnset, cntext
 from pfspark.model.constants import DELETED, HIERARCHY, VERIFICATION_FAILURES, Cause, HostCause, Reason, ReplicaStatus
 from pfspark.model.keys import REPLICA_KEY, STORE_KEY
 from pfspark.model.output_schemas import RECORD_SCHEMAS, JsonRecord
-from pfspark.query import json_records
 from pfspark.query.explain.causes import next_round_at
-from pfspark.query.explain.subjects import edit_reference
+from pfspark.rules.edit_refs import own_item
 from pfspark.spark.graph.dag import rule
 
 HELD_CAUSES = (Cause.HERE, Cause.SUPERSEDED, Cause.DELETED, Cause.EXPIRED, Cause.LOSER)
@@ -138,7 +137,7 @@ def findings(explained: DataFrame, edits: DataFrame, *, conditions: DataFrame, g
     is_pending = F.col("reason").isNull()
     columns = {
         "cause": F.when(is_pending, Cause.NOT_TAKEN_IN).otherwise(Cause.REFUSED),
-        "item": F.when(F.col("name") != "", F.col("name")).otherwise(edit_reference()),
+        "item": F.when(F.col("name") != "", F.col("name")).otherwise(own_item()),
         "since": F.when(is_pending, F.col("at")).otherwise(F.col("refused_at")),
         "submitted": F.col("at"),
         "other_store": F.col("edit_store"),
@@ -315,29 +314,6 @@ def sentence(template: str) -> Column:
 def aliased(columns: Mapping[str, Column]) -> list[Column]:
     """Alias each column with its key."""
     return [column.alias(name) for name, column in columns.items()]
-
-
-def record(row: JsonRecord) -> JsonRecord:
-    """Convert a row of `describe` to a JSON record."""
-    return {
-        "org": row["org"],
-        "at": json_records.format_time(row["at"]),
-        "kind": "why",
-        "store": row["store"],
-        "folder": row["folder"],
-        **({"id": row["id"]} if row["id"] else {}),
-        "item": row["item"],
-        "here": row["here"],
-        "cause": row["cause"],
-        "since": json_records.format_optional_time(row["since"]),
-        "says": row["says"],
-        "next": row["next"] and _with_formatted_time(row["next"]),
-        "because": [*map(_with_formatted_time, row["because"])],
-    }
-
-
-def _with_formatted_time(fields: JsonRecord) -> JsonRecord:
-    return {**fields, "at": json_records.format_optional_time(fields["at"])}
 
 
 def counted(found: Iterable[JsonRecord]) -> Iterator[JsonRecord]:
