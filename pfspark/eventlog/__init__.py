@@ -7,24 +7,6 @@ with backslashes and allows slashes in them, and pfspark does the opposite. Time
 Importing this package does not import Spark, so a server's log can be read without a JVM.
 """
 
-from pfspark.eventlog.decoding import decode
-from pfspark.eventlog.event import NEW_INCARNATION, REMOVED, DeletionEntry, Event, FolderEntry, ItemEntry, event_id_for, one_line
-from pfspark.eventlog.reading import ParsedLog, parse, read
-from pfspark.eventlog.writing import describe, write
+from pfspark.eventlog.reading import read
 
-__all__ = [
-    "NEW_INCARNATION",
-    "REMOVED",
-    "DeletionEntry",
-    "Event",
-    "FolderEntry",
-    "ItemEntry",
-    "ParsedLog",
-    "decode",
-    "describe",
-    "event_id_for",
-    "one_line",
-    "parse",
-    "read",
-    "write",
-]
+__all__ = ["read"]

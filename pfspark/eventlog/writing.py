@@ -30,17 +30,6 @@ def write(event: Event, replids: Mapping[str, int], org: str = "") -> str:
     return "\n".join([*head, *_description(event, _Formatter(replids, org))])
 
 
-def describe(event: Event, replids: Mapping[str, int], org: str = "") -> str:
-    """Format only the description of an event, with Exchange's field order and wording.
-
-    >>> print(describe(Event(3017, "0x10", message_id="1-61ADB", id="1-1", folder="1-1"), {}))
-    Outgoing message type 0x10
-    Message ID: 1-61ADB
-    Folders: (1-1) IPM_SUBTREE
-    """
-    return "\n".join(_description(event, _Formatter(replids, org)))
-
-
 @dataclass(frozen=True)
 class _Formatter:
     """A formatter for hexadecimal IDs, CNSets and server names."""

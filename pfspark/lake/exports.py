@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 from pyspark.sql import Column, DataFrame, Row
 from pyspark.sql import functions as F
 
-from pfspark import cnset, mail
+from pfspark import cnset
 from pfspark.content.block_stream import stream_blocks
 from pfspark.content.body_join import CORRUPT
 from pfspark.content.body_stream import stream_bodies
@@ -25,6 +25,7 @@ from pfspark.errors import LakeError, RefusedError, UsageError
 from pfspark.lake.context import LakeContext, When, round_or_time
 from pfspark.lake.queries import query_items
 from pfspark.lake.reading.item_body import missing_body
+from pfspark.mail.posts import ENVELOPE
 from pfspark.model import paths, round_tokens
 from pfspark.model.constants import ROOT, Action, ReplicaStatus
 from pfspark.query.folders import folder_refs
@@ -84,6 +85,7 @@ class Exports:
             LakeError: If a body is missing or does not match its hash. No partial mbox, Maildir or tree remains.
         """
         from pfspark.mail.trees import write_tree  # Other commands need not load the mail modules.
+        from pfspark.mail.writing import write_eml, write_mbox
 
         if form not in ("mbox", "eml", "maildir"):
             hint = " For documents, use Lake.export_files." if form == "files" else ""
@@ -91,7 +93,7 @@ class Exports:
         source = _Source(self._context, store, folder, org, as_of, left_out, recursive=recursive)
         with closing(source.messages()) as messages:
             if not recursive and form != "maildir":
-                return (mail.write_mbox if form == "mbox" else mail.write_eml)((message for _, message in messages), target)
+                return (write_mbox if form == "mbox" else write_eml)((message for _, message in messages), target)
             groups = groupby(messages, lambda pair: pair[0])
             return write_tree(source.tree, ((each, (message for _, message in group)) for each, group in groups), target, form)
 
@@ -196,7 +198,7 @@ class _Source:
             if not isinstance(body, bytes):
                 self._report(row, "it is a large file, not mail", ". Export it with `--form files`")
                 continue
-            envelope = _property(row, mail.ENVELOPE)  # the separator lines of an item that came from an mbox
+            envelope = _property(row, ENVELOPE)  # the separator lines of an item that came from an mbox
             separators = None if envelope is None else envelope.encode("latin-1", "replace")
             delivery = Delivery.of({name: _property(row, name) for name in PROPERTIES})
             yield row["folder"], Message(row["name"] or row["item"], separators, body, delivery, partial(self._report, row))

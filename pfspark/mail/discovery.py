@@ -105,11 +105,6 @@ def discover(paths: Iterable[str | os.PathLike[str]]) -> Discovery:
     return Discovery(result.sources, sorted(folders), ignored, list(unreadable.items()))
 
 
-def find(paths: Iterable[str | os.PathLike[str]]) -> list[Source]:
-    """Return the mail files under the paths, in import order. `discover` also reports the other files."""
-    return discover(paths).sources
-
-
 def _search(path: str) -> _Search:
     search = _Search()
     try:

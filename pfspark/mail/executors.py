@@ -26,8 +26,14 @@ if TYPE_CHECKING:
     from pyspark.sql import DataFrame, SparkSession
 
 
-def read(spark: SparkSession, sources: Iterable[Source], *, batch_bytes: int = RANGE_BYTES) -> DataFrame:
-    r"""Return one row per message, keyed by `no` and `position`. The executors need access to the files.
+def read_batches(
+    spark: SparkSession,
+    sources: Iterable[Source],
+    *,
+    batch_bytes: int = BATCH_BYTES,
+    progress: Callable[[int, int], object] = lambda done_bytes, total_bytes: None,
+) -> Iterator[DataFrame]:
+    r"""Yield one row per message, keyed by `no` and `position`, as DataFrames of about `batch_bytes` of input each.
 
     Columns:
         no: The zero-based index of the source.
@@ -45,22 +51,8 @@ def read(spark: SparkSession, sources: Iterable[Source], *, batch_bytes: int = R
         received, flags, keywords: The item properties of these names (`delivery.Delivery`).
         fingerprint, original_subject: The values that recognize an earlier conversion of an Outlook item, or null.
 
-    The files are parsed each time the DataFrame is evaluated. Both mbox ranges and row batches have about `batch_bytes`. A
-    malformed message never fails the job. However, Parquet buffers 100 rows before it checks their size, so use `read_batches` to
-    write many large messages.
-    """
-    ranges = split_ranges(sources, batch_bytes)
-    return _read_ranges(spark, ranges, batch_bytes)
-
-
-def read_batches(
-    spark: SparkSession,
-    sources: Iterable[Source],
-    *,
-    batch_bytes: int = BATCH_BYTES,
-    progress: Callable[[int, int], object] = lambda done_bytes, total_bytes: None,
-) -> Iterator[DataFrame]:
-    """Yield the rows of `read` as DataFrames of about `batch_bytes` of input each, which bounds memory use.
+    The batches bound memory use. The files are parsed each time a DataFrame is evaluated. A malformed message never fails
+    the job.
 
     `progress(done_bytes, total_bytes)` is called each time the caller finishes a DataFrame and requests the next.
     """

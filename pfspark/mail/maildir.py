@@ -10,12 +10,12 @@ from pathlib import Path
 from pfspark.mail.maildir_names import KEYWORDS_FILE, FileNames
 from pfspark.mail.mbox import message_bytes
 from pfspark.mail.staging import write_errors, write_private
-from pfspark.mail.writing import Item, as_messages
+from pfspark.mail.writing import Message
 
 logger = logging.getLogger(__name__)
 
 
-def write_maildir(items: Iterable[Item], directory: Path) -> int:
+def write_maildir(items: Iterable[Message], directory: Path) -> int:
     """Write messages as a Maildir in an empty directory and return their number.
 
     File names sort by arrival time, and then in item order. They include the flags and up to 26 different keywords.
@@ -24,7 +24,7 @@ def write_maildir(items: Iterable[Item], directory: Path) -> int:
         for part in ("cur", "new", "tmp"):
             (directory / part).mkdir(mode=0o700)
     count, names = 0, FileNames()
-    for count, message in enumerate(as_messages(items), 1):
+    for count, message in enumerate(items, 1):
         content, delivery = message_bytes(message.raw, message.envelope), message.full_delivery()
         name, dropped = names.name(count, content, delivery)
         path = directory / "cur" / name

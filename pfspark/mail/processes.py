@@ -40,7 +40,7 @@ def read_locally(
     batch_bytes: int = BATCH_BYTES,
     progress: Callable[[int, int], object] = lambda done_bytes, total_bytes: None,
 ) -> Iterator[pa.Table]:
-    """Yield the rows of `executors.read` in source order, as tables of about `batch_bytes` of input each.
+    """Yield the rows of `executors.read_batches` in source order, as tables of about `batch_bytes` of input each.
 
     `progress(done_bytes, total_bytes)` is called while each table fills, and after the caller has processed it.
 

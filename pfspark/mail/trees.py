@@ -13,7 +13,7 @@ from typing import NamedTuple
 from pfspark.mail.folder_names import ALIAS_FILE, to_file_name, to_maildir_name
 from pfspark.mail.maildir import write_maildir
 from pfspark.mail.staging import staged, write_errors, write_private
-from pfspark.mail.writing import Item, write_eml, write_mbox
+from pfspark.mail.writing import Message, write_eml, write_mbox
 
 _NAME_BYTES = 255
 
@@ -26,7 +26,10 @@ class TreeFolder(NamedTuple):
 
 
 def write_tree(
-    folders: Mapping[str, TreeFolder], contents: Iterable[tuple[str, Iterable[Item]]], target: str | os.PathLike[str], form: str
+    folders: Mapping[str, TreeFolder],
+    contents: Iterable[tuple[str, Iterable[Message]]],
+    target: str | os.PathLike[str],
+    form: str,
 ) -> int:
     """Write folders to a new or empty directory and return the number of messages.
 
@@ -68,7 +71,7 @@ def write_tree(
     return sum(counts.values())
 
 
-def _write_folder(items: Iterable[Item], directory: Path, form: str) -> int:
+def _write_folder(items: Iterable[Message], directory: Path, form: str) -> int:
     with write_errors(directory):
         directory.mkdir(mode=0o700)
     if form == "mbox":

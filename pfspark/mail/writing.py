@@ -62,16 +62,7 @@ class Message(NamedTuple):
         return self.delivery._replace(received_at=self.arrival())
 
 
-Item = Message | tuple[str, bytes | None, bytes]
-"""A `Message`, or its first three fields."""
-
-
-def as_messages(items: Iterable[Item]) -> Iterator[Message]:
-    """Yield each item as a `Message`."""
-    return (item if isinstance(item, Message) else Message(*item) for item in items)
-
-
-def write_mbox(items: Iterable[Item], target: Path) -> int:
+def write_mbox(items: Iterable[Message], target: Path) -> int:
     """Write the messages in order to a new mbox file that only its owner can read, and return their number.
 
     Writing the messages of an mbox in their original order reproduces it byte for byte. A message without an envelope gets
@@ -89,14 +80,14 @@ def write_mbox(items: Iterable[Item], target: Path) -> int:
         _open_directory(folder or os.curdir, DIRECTORY_FLAG, target=target) as dir_fd,
         _new_file(name, dir_fd, target=target) as write,
     ):
-        for _, envelope, raw, delivery, _ in as_messages(items):
+        for _, envelope, raw, delivery, _ in items:
             data = b"".join(mbox.wrap(envelope, raw, first=not count, received_at=delivery.received_at))
             write(data if last.endswith(mbox.LINE_STARTS) else b"\n" + data)
             count, last = count + 1, data[-4:] or last
     return count
 
 
-def write_eml(items: Iterable[Item], folder: Path) -> int:
+def write_eml(items: Iterable[Message], folder: Path) -> int:
     """Write each message to `<name>.eml` in a new or empty directory, and return their number.
 
     In names, all characters except letters, digits and `_ . - ~` are percent-encoded, as is a leading dot or dash. A long name is
@@ -115,7 +106,7 @@ def write_eml(items: Iterable[Item], folder: Path) -> int:
             if os.listdir(dir_fd):
                 raise OSError(errno.ENOTEMPTY, os.strerror(errno.ENOTEMPTY))
             restrict_or_warn(folder)  # the file names show the subjects
-        for message in as_messages(items):
+        for message in items:
             name = f"{_unique_name(_file_name(message.name), used)}.eml"
             with _new_file(name, dir_fd, target=folder, modified_at=message.arrival()) as write:
                 write(mbox.message_bytes(message.raw, message.envelope))

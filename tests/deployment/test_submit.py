@@ -120,7 +120,7 @@ def test_play_converges(job: Job) -> None:
 
 
 def test_archive_ships_package_and_dependencies_to_workers(job: Job) -> None:
-    assert job.result("parse_on_executors") == sum(map(len, processes.read_locally(discovery.find([batch_job.MBOX]))))
+    assert job.result("parse_on_executors") == sum(map(len, processes.read_locally(discovery.discover([batch_job.MBOX]).sources)))
 
 
 def test_plans_are_reused_and_are_released_with_their_context(job: Job) -> None:

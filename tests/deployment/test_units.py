@@ -32,7 +32,7 @@ def command(args):
     child.start()
     child.join()
     processes.MAX_INLINE_GROUPS = 0
-    print(*next(processes.read_locally(discovery.find(args[1:])))["subject"])
+    print(*next(processes.read_locally(discovery.discover(args[1:]).sources))["subject"])
 
 __main__._run_in_process, client.connect = command, None
 __main__.main()

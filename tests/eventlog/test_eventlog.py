@@ -13,8 +13,11 @@ from hypothesis import strategies as st
 
 from pfspark import cntext
 from pfspark.errors import CnSetError, EventLogError
-from pfspark.eventlog import DeletionEntry, Event, FolderEntry, ItemEntry, describe, event_id_for, one_line, read, write
+from pfspark.eventlog import read
+from pfspark.eventlog.event import DeletionEntry, Event, FolderEntry, ItemEntry, event_id_for, one_line
+from pfspark.eventlog.writing import write
 from pfspark.model.constants import HIERARCHY, MessageType
+from tests.support.event_text import describe
 
 ORIGINS: dict[str | int, str] = {1: "PFS1", 2: "PFS2", "3": "PFS3", "5": "PFS5", "12": "PFS18", "44": "PFS68", "6e": "PFS110"}
 REPLIDS = {str(label): key if isinstance(key, int) else int(key, 16) for key, label in ORIGINS.items()}

@@ -18,7 +18,10 @@ import pytest
 
 from pfspark import cli
 from pfspark.errors import EventLogError, UsageError
-from pfspark.eventlog import DeletionEntry, Event, ItemEntry, decode, parse, write
+from pfspark.eventlog.decoding import decode
+from pfspark.eventlog.event import DeletionEntry, Event, ItemEntry
+from pfspark.eventlog.reading import parse
+from pfspark.eventlog.writing import write
 
 ORIGINS: dict[str | int, str] = {2: "A", 3: "B"}
 DATE, TIME, SOURCE = "3/24/2009", "2:05:00 PM", "MSExchangeIS Public Store"

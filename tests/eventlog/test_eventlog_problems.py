@@ -7,9 +7,12 @@ from html import escape
 import pytest
 
 from pfspark import cli
-from pfspark.eventlog import Event, describe, parse, write
+from pfspark.eventlog.event import Event
+from pfspark.eventlog.reading import parse
+from pfspark.eventlog.writing import write
 from pfspark.model.output_schemas import RECORD_SCHEMAS
 from tests.eventlog.test_eventlog_formats import AT, BODY, DATE, EVENT, FORMATS, ORIGINS, SOURCE, TIME, copied, row
+from tests.support.event_text import describe
 
 TEXT = """Error 0x80040115 occurred while processing an incoming replication message.
 Database "SG\\PF".

@@ -8,11 +8,13 @@ from datetime import UTC, datetime
 import pytest
 
 from pfspark import Lake
-from pfspark.mail import Kind, Source, find, rows, write_eml, write_mbox
+from pfspark.mail import rows
 from pfspark.mail.delivery import Delivery
+from pfspark.mail.files import Kind, Source
 from pfspark.mail.maildir import write_maildir
 from pfspark.mail.mime import Reason
-from pfspark.mail.writing import Message
+from pfspark.mail.writing import Message, write_eml, write_mbox
+from tests.support.mail_generator import find
 
 SENT, RECEIVED, FILED = (datetime(2009, 3, 2, hour, 5, tzinfo=UTC) for hour in (14, 15, 16))
 MAIL = b"Subject: Order\nDate: Mon, 2 Mar 2009 15:05:00 +0100\n\nText\n"
@@ -142,7 +144,11 @@ def test_empty_message_file_is_unreadable(tmp_path, content):
 
 @pytest.mark.parametrize(
     ("item", "expected"),
-    [(Message("a", None, HOPS + MAIL, Delivery(FILED)), FILED), (("a", None, HOPS + MAIL), RECEIVED), (("a", None, MAIL), SENT)],
+    [
+        (Message("a", None, HOPS + MAIL, Delivery(FILED)), FILED),
+        (Message("a", None, HOPS + MAIL), RECEIVED),
+        (Message("a", None, MAIL), SENT),
+    ],
 )
 def test_every_format_exports_arrival_time(tmp_path, item, expected):
     write_mbox([item], tmp_path / "box")
@@ -169,7 +175,7 @@ def test_maildir_round_trips_state_whatever_headers_say(tmp_path):
 
 def test_mbox_item_without_properties_exports_its_own_state(tmp_path, caplog):
     keywords = b" ".join(b"k%02d" % number for number in range(27))
-    write_maildir([("Order", ENVELOPE, b"Status: RO\nX-Keywords: " + keywords + b"\n" + MAIL)], tmp_path)
+    write_maildir([Message("Order", ENVELOPE, b"Status: RO\nX-Keywords: " + keywords + b"\n" + MAIL)], tmp_path)
     [file] = (tmp_path / "cur").iterdir()
     assert (file.stat().st_mtime, file.name.partition(":2,")[2]) == (SECONDS, "Sabcdefghijklmnopqrstuvwxyz")
     assert "'Order' without its keywords 'k26'" in caplog.text

@@ -12,7 +12,9 @@ from hypothesis import strategies as st
 
 from pfspark import Lake
 from pfspark.lake.importing import mail as imports
-from pfspark.mail import Kind, Source, files, mbox, rows, split_mbox, write_eml, write_mbox
+from pfspark.mail import files, mbox, rows
+from pfspark.mail.files import Kind, Source, split_mbox
+from pfspark.mail.writing import Message, write_eml, write_mbox
 from tests.mail.test_identity import GOLDEN, ITEMS, msg_files
 
 LINE = b"From a@example.com Mon Jan  5 08:00:00 2026\n"
@@ -34,7 +36,7 @@ def test_ranges_account_for_every_message_and_byte(tmp_path_factory, specs, mark
     cuts = files.split_offsets(Source(str(path), Kind.MBOX, size), step)
     entries = [entry for first, end in pairwise(cuts) for entry in split_mbox(path, first, end)]
     assert [entry.raw for entry in entries] == messages
-    write_mbox([("", entry.envelope, entry.raw) for entry in entries], path.with_name("out"))
+    write_mbox([Message("", entry.envelope, entry.raw) for entry in entries], path.with_name("out"))
     assert path.with_name("out").read_bytes() == path.read_bytes()
 
 
@@ -55,7 +57,7 @@ def test_reimport_with_other_flags_or_format_adds_nothing(lake, tmp_path, monkey
         if legacy:
             patch.setattr(rows, "canonical", lambda raw, envelope: (raw, False))
         lake.import_mail(tmp_path / "a", "A", "/F")
-    write_eml([("x", entry.envelope, entry.raw) for entry in split_mbox(tmp_path / "a")], tmp_path / "eml")
+    write_eml([Message("x", entry.envelope, entry.raw) for entry in split_mbox(tmp_path / "a")], tmp_path / "eml")
     assert (tmp_path / "eml/x.eml").read_bytes().endswith(b"\nFrom June\n")
     for name in ("a", "b", "eml"):
         assert lake.import_mail(tmp_path / name, "A", "/F") == {"posted": 0, "known": 1, "unkept": 0}

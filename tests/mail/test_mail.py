@@ -25,28 +25,25 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from pfspark.errors import MailError, UsageError
-from pfspark.mail import (
-    Kind,
-    Source,
-    discovery,
-    files,
-    find,
-    mbox,
-    processes,
-    read,
-    read_batches,
-    read_locally,
-    split_mbox,
-    write_eml,
-    write_mbox,
-)
+from pfspark.mail import discovery, executors, files, mbox, processes
+from pfspark.mail.executors import read_batches
+from pfspark.mail.files import Kind, Source, split_mbox
+from pfspark.mail.processes import read_locally
 from pfspark.mail.register import Register
-from pfspark.mail.rows import RANGE_SCHEMA, as_arrow, parse, split_ranges
+from pfspark.mail.rows import RANGE_BYTES, RANGE_SCHEMA, as_arrow, parse, split_ranges
+from pfspark.mail.writing import Message, write_eml, write_mbox
 from tests.support import mail_generator
+from tests.support.mail_generator import find
 from tests.support.processes import environment
 
 DEMO = Path(__file__).parents[2] / "conf" / "demo.mbox"
 HEADERS = b"Subject: x\nFrom: jean@example.com\n\nx\n"
+
+
+def read(spark, sources, *, batch_bytes=RANGE_BYTES):
+    """Return all ranges of the sources as one DataFrame."""
+    return executors._read_ranges(spark, split_ranges(sources, batch_bytes), batch_bytes)
+
 
 # --- mbox splitting, compared with the standard library ---
 
@@ -129,7 +126,7 @@ def test_split_and_write_reproduces_file(file, content):
     file.write_bytes(content)
     copy = file.with_name("again.mbox")
     copy.unlink(missing_ok=True)
-    count = write_mbox((("any", entry.envelope, entry.raw) for entry in split_mbox(file)), copy)
+    count = write_mbox((Message("any", entry.envelope, entry.raw) for entry in split_mbox(file)), copy)
     assert copy.read_bytes() == content
     assert count == len(list(split_mbox(file)))
 
@@ -173,13 +170,13 @@ def test_overlong_from_line_round_trips(tmp_path, longer):
     (tmp_path / "in").write_bytes(box)
     entries = list(split_mbox(tmp_path / "in"))
     assert [entry.envelope for entry in entries] == [b"From a\n\n", b"From c\n"]
-    write_mbox([("", entry.envelope, entry.raw) for entry in entries], tmp_path / "out")
+    write_mbox([Message("", entry.envelope, entry.raw) for entry in entries], tmp_path / "out")
     assert (tmp_path / "out").read_bytes() == box
 
 
 @pytest.mark.parametrize(("name", "file"), [("-rf", "%2Drf.eml"), ("--", "%2D-.eml"), (".", "%2E.eml"), ("a-b", "a-b.eml")])
 def test_leading_dot_or_dash_in_file_name_is_escaped(tmp_path, name, file):
-    assert write_eml([(name, None, HEADERS)], tmp_path / "out") == 1
+    assert write_eml([Message(name, None, HEADERS)], tmp_path / "out") == 1
     assert [each.name for each in (tmp_path / "out").iterdir()] == [file]
 
 
@@ -362,7 +359,7 @@ def test_each_mbox_message_is_a_row_with_its_bytes(mbox_rows, mbox_path, samples
 @pytest.mark.data_loss
 @pytest.mark.integration
 def test_mbox_round_trips(mbox_rows, mbox_path, samples, tmp_path):
-    written = write_mbox((("any", row.envelope, row.raw) for row in mbox_rows), tmp_path / "out.mbox")
+    written = write_mbox((Message("any", row.envelope, row.raw) for row in mbox_rows), tmp_path / "out.mbox")
     assert written == len(samples)
     assert (tmp_path / "out.mbox").read_bytes() == mbox_path.read_bytes()
 
@@ -386,7 +383,7 @@ def test_single_message_files_round_trip(read_frame, tmp_path, samples, layout):
     assert header_mismatches(samples, [tuple(found[source][3:]) for source in names]) == {}
 
     mails = frame.where("raw is not null").toLocalIterator()
-    written = write_eml(((row.source, None, row.raw) for row in mails), tmp_path / "out")
+    written = write_eml((Message(row.source, None, row.raw) for row in mails), tmp_path / "out")
     out = sorted((tmp_path / "out").iterdir())
     assert written == len(out) == len(samples)
     assert Counter(path.read_bytes() for path in out) == Counter(sample.raw for sample in samples)
@@ -532,7 +529,7 @@ def test_eml_names_cannot_escape_directory_or_collide(tmp_path_factory, names):
         "\ud800",
         "\udcff",
     ]
-    assert write_eml(((name, None, b"%d" % number) for number, name in enumerate(names)), parent / "out") == len(names)
+    assert write_eml((Message(name, None, b"%d" % number) for number, name in enumerate(names)), parent / "out") == len(names)
     assert os.listdir(parent) == ["out"]
     out = list((parent / "out").iterdir())
     assert sorted(int(path.read_bytes()) for path in out) == list(range(len(names)))
@@ -544,7 +541,7 @@ def test_eml_names_cannot_escape_directory_or_collide(tmp_path_factory, names):
 
 
 def test_eml_names_stay_readable(tmp_path):
-    write_eml([("PFS1:11", None, b""), ("Début.v2", None, b""), ("PFS1:11", None, b"")], tmp_path / "out")
+    write_eml([Message("PFS1:11", None, b""), Message("Début.v2", None, b""), Message("PFS1:11", None, b"")], tmp_path / "out")
     assert sorted(os.listdir(tmp_path / "out")) == ["D%C3%A9but.v2.eml", "PFS1%3A11.eml", "PFS1%3A11~2.eml"]
 
 
@@ -591,7 +588,7 @@ def test_existing_target_is_never_overwritten(tmp_path):
         (write_mbox, "no\0name", "null byte"),
     ]:
         with pytest.raises(MailError, match=message) as error:
-            write([("a", None, HEADERS)], f"{tmp_path}/{name}")
+            write([Message("a", None, HEADERS)], f"{tmp_path}/{name}")
         assert repr(f"{tmp_path}/{name}".rstrip("/."))[:-1] in str(error.value) and "Choose a writable target" in str(error.value)
     assert sorted(tmp_path.rglob("*")) == before
     assert (tmp_path / "there").read_bytes() == (tmp_path / "folder" / "mine.txt").read_bytes() == b"precious"
@@ -606,7 +603,7 @@ def test_existing_target_is_never_overwritten(tmp_path):
     ],
 )
 def test_embedded_from_line_cannot_split_message(tmp_path, envelope, raw):
-    write_mbox([("a", envelope, raw), ("b", None, HEADERS)], tmp_path / "out")
+    write_mbox([Message("a", envelope, raw), Message("b", None, HEADERS)], tmp_path / "out")
     first, second = split_mbox(tmp_path / "out")
     assert (first.raw.replace(b">From", b"From"), second.raw) == (raw, HEADERS)
 
@@ -614,7 +611,7 @@ def test_embedded_from_line_cannot_split_message(tmp_path, envelope, raw):
 @pytest.mark.data_loss
 def test_failed_export_leaves_no_partial_mbox(tmp_path):
     def items():
-        yield "a", None, HEADERS
+        yield Message("a", None, HEADERS)
         raise ZeroDivisionError
 
     with pytest.raises(ZeroDivisionError):
@@ -628,9 +625,9 @@ def test_write_error_is_reported_and_leaves_no_partial_file(tmp_path):
     resource.setrlimit(resource.RLIMIT_FSIZE, (10_000, hard))
     try:
         with pytest.raises(MailError, match="File too large"):
-            write_mbox([("a", None, HEADERS)] * 1000, tmp_path / "out")
+            write_mbox([Message("a", None, HEADERS)] * 1000, tmp_path / "out")
         with pytest.raises(MailError, match="File too large"):
-            write_eml([("a", None, HEADERS), ("b", None, bytes(10_001))], tmp_path / "mails")
+            write_eml([Message("a", None, HEADERS), Message("b", None, bytes(10_001))], tmp_path / "mails")
     finally:
         resource.setrlimit(resource.RLIMIT_FSIZE, (soft, hard))
     assert [path.name for path in tmp_path.rglob("*")] == ["mails", "a.eml"]
@@ -642,8 +639,8 @@ def test_killed_export_does_not_create_target(tmp_path):
     """The target name never refers to a partial mbox, and a retry can use the same name."""
     endless = f"""
 import itertools
-from pfspark.mail.writing import write_mbox
-write_mbox(itertools.repeat(("a", None, bytes(100_000))), {str(tmp_path / "out")!r})
+from pfspark.mail.writing import Message, write_mbox
+write_mbox(itertools.repeat(Message("a", None, bytes(100_000))), {str(tmp_path / "out")!r})
 """
     with subprocess.Popen([sys.executable, "-c", endless], env=environment()) as child:
         while not any(path.stat().st_size for path in tmp_path.iterdir()):
@@ -651,7 +648,7 @@ write_mbox(itertools.repeat(("a", None, bytes(100_000))), {str(tmp_path / "out")
             time.sleep(0.02)
         child.terminate()
     [partial] = tmp_path.iterdir()
-    assert partial.name.startswith(".") and write_mbox([("a", None, HEADERS)], tmp_path / "out") == 1
+    assert partial.name.startswith(".") and write_mbox([Message("a", None, HEADERS)], tmp_path / "out") == 1
 
 
 @pytest.mark.data_loss
@@ -660,7 +657,7 @@ def test_concurrently_created_target_is_kept(tmp_path, monkeypatch):
 
     def items():
         (tmp_path / "out").write_text("mine")
-        yield "a", None, HEADERS
+        yield Message("a", None, HEADERS)
 
     def link_unsupported(*_, **__):
         raise OSError(errno.EPERM, "Operation not permitted")
@@ -671,7 +668,7 @@ def test_concurrently_created_target_is_kept(tmp_path, monkeypatch):
         (tmp_path / "out").unlink()
         if supports_links:
             monkeypatch.setattr(os, "link", link_unsupported)
-    assert write_mbox([("a", None, HEADERS)], tmp_path / "out") == 1
+    assert write_mbox([Message("a", None, HEADERS)], tmp_path / "out") == 1
     assert [path.name for path in tmp_path.iterdir()] == ["out"] and (tmp_path / "out").read_bytes().endswith(HEADERS + b"\n")
 
 
@@ -681,7 +678,7 @@ def test_export_stays_in_renamed_directory(tmp_path):
 
     def items():
         (tmp_path / "mails").rename(tmp_path / "moved")
-        yield "a", None, HEADERS
+        yield Message("a", None, HEADERS)
 
     assert write_mbox(items(), tmp_path / "mails" / "out") == 1
     assert [path.name for path in tmp_path.rglob("*")] == ["moved", "out"]
@@ -697,7 +694,7 @@ def test_export_stays_in_renamed_directory(tmp_path):
 
 def test_input_error_is_not_reported_as_write_error(tmp_path):
     def items():
-        yield "a", None, HEADERS
+        yield Message("a", None, HEADERS)
         raise ConnectionResetError("Java has ended")
 
     with pytest.raises(ConnectionResetError):
@@ -728,7 +725,7 @@ def test_truncated_mbox_is_reported_as_unreadable(spark, file):
 @given(raws=st.lists(MBOXES, min_size=1))
 def test_mbox_export_quotes_from_lines(file, raws):
     file.unlink(missing_ok=True)
-    write_mbox((("any", None, raw) for raw in raws), file)
+    write_mbox((Message("any", None, raw) for raw in raws), file)
     found = [entry.raw for entry in split_mbox(file)]
     whole = [raw if raw.endswith(b"\n") else raw + b"\n" for raw in raws]
     unquoted = [b"\n".join(line[1:] if line.lstrip(b">").startswith(b"From ") else line for line in raw.split(b"\n"))
@@ -739,7 +736,7 @@ def test_mbox_export_quotes_from_lines(file, raws):
 
 def test_missing_final_newline_does_not_merge_messages(file):
     file.unlink(missing_ok=True)
-    write_mbox([("a", b"From a\n", b"no end"), ("b", b"From b\n", b"y"), ("c", None, b"z")], file)
+    write_mbox([Message("a", b"From a\n", b"no end"), Message("b", b"From b\n", b"y"), Message("c", None, b"z")], file)
     assert [entry.raw for entry in split_mbox(file)] == [b"no end\n", b"y\n", b"z\n"]
 
 

@@ -32,7 +32,7 @@ def message(number):
 
 def export(paths, target, form, empty=()):
     folders = {repr(path): TreeFolder(repr(path[:-1]), path[-1]) if path else TreeFolder(None, "") for path in paths}
-    contents = [(repr(path), [("mail", None, message(number))]) for number, path in enumerate(paths) if path not in empty]
+    contents = [(repr(path), [Message("mail", None, message(number))]) for number, path in enumerate(paths) if path not in empty]
     return write_tree(folders, reversed(contents), target, form)
 
 
@@ -59,7 +59,7 @@ def test_folder_names_round_trip(tmp_path, form):
 @pytest.mark.parametrize("target", [".", "new"])
 def test_failed_export_leaves_nothing(tmp_path, form, target):
     def items():
-        yield "first", None, message(1)
+        yield Message("first", None, message(1))
         raise LakeError("A body is missing.")
 
     with pytest.raises(LakeError):

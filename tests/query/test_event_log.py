@@ -9,7 +9,9 @@ from typing import Any, cast
 import pytest
 from pyspark.sql import SparkSession
 
-from pfspark.eventlog import DeletionEntry, Event, FolderEntry, ItemEntry, describe, read, write
+from pfspark.eventlog import read
+from pfspark.eventlog.event import DeletionEntry, Event, FolderEntry, ItemEntry
+from pfspark.eventlog.writing import write
 from pfspark.model.constants import HIERARCHY, MessageType
 from pfspark.query.folders.folder_names import FolderNames
 from pfspark.query.reporting.event_log import EventLog, replids
@@ -17,6 +19,7 @@ from pfspark.query.reporting.event_source import SOURCES, read_events
 from pfspark.spark.data.conversion import schema_of
 from pfspark.spark.data.relation import Relation
 from pfspark.spark.execution.evaluator import Evaluator
+from tests.support.event_text import describe
 
 pytestmark = [pytest.mark.exhaustive, pytest.mark.usefixtures("spark")]
 

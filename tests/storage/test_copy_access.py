@@ -5,8 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from pfspark.mail import write_eml
 from pfspark.mail.staging import staged
+from pfspark.mail.writing import write_eml
 from pfspark.storage.backends.backend import Backend
 from pfspark.storage.backup import copy_access
 from tests.support.file_sync import acl, mode

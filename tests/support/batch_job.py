@@ -62,7 +62,8 @@ def play():
 
 
 def parse_on_executors():
-    return executors.read(open_session(), discovery.find([MBOX])).where("sha256 is not null").count()
+    [mails] = executors.read_batches(open_session(), discovery.discover([MBOX]).sources)
+    return mails.where("sha256 is not null").count()
 
 
 def restart_context():

@@ -335,3 +335,10 @@ def write_maildir(folder: Path, raws: Iterable[bytes]) -> None:
     for number, raw in enumerate(raws):
         name = f"{1767600000 + number}.M{number}P1.host"
         (folder / ("cur" if number % 3 else "new") / (f"{name}:2,RS" if number % 3 else name)).write_bytes(raw)
+
+
+def find(paths):
+    """Return the mail files under the paths, in import order."""
+    from pfspark.mail.discovery import discover
+
+    return discover(paths).sources

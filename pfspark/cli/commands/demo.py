@@ -83,13 +83,14 @@ class _Walkthrough:
     """The steps of the demo."""
 
     def __init__(self, lake: Lake, folder: Path, narrator: Narrator) -> None:
-        from pfspark import mail
         from pfspark.config.resources import conf_folder
+        from pfspark.mail.files import split_mbox
+        from pfspark.mail.writing import Message
 
         self._lake = lake
         self._folder = folder
         self._narrator = narrator
-        self._mails = [("", each.envelope, each.raw or b"") for each in mail.split_mbox(conf_folder() / "demo.mbox")]
+        self._mails = [Message("", each.envelope, each.raw or b"") for each in split_mbox(conf_folder() / "demo.mbox")]
         self._last_round = 0
         self.last_disconnected_round = 0
         """The last round before Paris reconnected."""
@@ -158,10 +159,10 @@ class _Walkthrough:
         self._narrator.print_state([record for record in records if (record["store"], record["folder"]) == ("PFS3", FOLDER)])
 
     def _import(self, store: str, part: slice, at: datetime) -> None:
-        from pfspark import mail
+        from pfspark.mail.writing import write_mbox
 
         file = self._folder / f"{part.start}.mbox"
-        mail.write_mbox(self._mails[part], file)
+        write_mbox(self._mails[part], file)
         counts = self._lake.import_mail(file, store, FOLDER, org=ORG, at=at)
         self._narrator.print_import(counts, store, at)
 

@@ -268,7 +268,8 @@ def _print_events(entries: Iterable[EventEntry], *, json: bool, empty_message: s
 
 def _read_server_log(file: str, table: Iterable[str], date_order: str | None, encoding: str | None) -> EventLog:
     """Read an exported log, and report assumptions and skipped input on stderr."""
-    from pfspark.eventlog import decode, parse
+    from pfspark.eventlog.decoding import decode
+    from pfspark.eventlog.reading import parse
     from pfspark.query.reporting.event_log import EventLog
 
     pairs = [each.strip().partition("=") for each in table]

@@ -16,7 +16,6 @@ from typing import TYPE_CHECKING
 
 import pyarrow as pa
 
-from pfspark import mail
 from pfspark.errors import MailError
 from pfspark.lake.context import LakeContext, When
 from pfspark.lake.editing.edit_writer import append_edits
@@ -25,7 +24,7 @@ from pfspark.lake.folders import ensure_folders
 from pfspark.lake.importing.catching_up import require_caught_up
 from pfspark.lake.importing.mail_history import earlier_keys, stable_names
 from pfspark.lake.wrappers.type_checks import ListOf
-from pfspark.mail import mail_ids
+from pfspark.mail import mail_ids, posts
 from pfspark.model.constants import Action
 from pfspark.model.paths import escape_name, slash_path
 
@@ -110,7 +109,7 @@ class Imports:
                 each: (targets[each], when or context.default_time(org, store, targets[each])) for each in mail_folders
             }
             offsets = tuple(accumulate((extent(source) + 1 for source in discovered.sources), initial=time.time_ns()))
-            posting = mail.Import(
+            posting = posts.Import(
                 org, store, tuple(destinations[source.folder] for source in discovered.sources), offsets, datetime.now(UTC)
             )
         names_by_folder = stable_names(context, org, targets.values())
@@ -153,8 +152,9 @@ def _existing_targets(
     return targets
 
 
-def _import_locally(context: LakeContext, org: str, request: Request, posting: mail.Import | None, progress: Progress) -> Counts:
+def _import_locally(context: LakeContext, org: str, request: Request, posting: posts.Import | None, progress: Progress) -> Counts:
     """Parse in local processes and write without Spark. `posting` is None for a dry run."""
+    from pfspark.mail.processes import read_locally
     from pfspark.mail.register import Register
     from pfspark.mail.selection import Selection
 
@@ -163,11 +163,11 @@ def _import_locally(context: LakeContext, org: str, request: Request, posting: m
         with closing(Register(names)) as register:
             register.load(submissions(context, org, mail_ids.folder_prefix(names[0]) if len(names) == 1 else mail_ids.PREFIX))
             selection = Selection(request, register, partial(earlier_keys, context, org))
-            for mails in mail.read_locally(request.sources, batch_bytes=LOCAL_BATCH_BYTES, progress=progress):
+            for mails in read_locally(request.sources, batch_bytes=LOCAL_BATCH_BYTES, progress=progress):
                 new = selection.select(mails)
                 if posting and new.num_rows:
-                    edits = pa.Table.from_batches(mail.edits(new.to_batches(), posting))
-                    append_edits(context, edits, bodies=mail.bodies(new, datetime.now(UTC)))
+                    edits = pa.Table.from_batches(posts.edits(new.to_batches(), posting))
+                    append_edits(context, edits, bodies=posts.bodies(new, datetime.now(UTC)))
                 del mails, new  # free this batch before the next one is read
     except sqlite3.OperationalError as error:
         raise MailError(
@@ -178,7 +178,7 @@ def _import_locally(context: LakeContext, org: str, request: Request, posting: m
 
 
 def _import_with_spark(
-    context: LakeContext, org: str, request: Request, posting: mail.Import | None, progress: Progress
+    context: LakeContext, org: str, request: Request, posting: posts.Import | None, progress: Progress
 ) -> Counts:
     from pfspark.lake.importing.mail_on_executors import import_messages
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
-from pfspark import mail
 from pfspark.lake.context import LakeContext
 from pfspark.mail import mail_ids
+from pfspark.mail.posts import ENVELOPE
 from pfspark.model import edit_ids
 from pfspark.model.constants import HIERARCHY, Action
 from pfspark.spark.data.matches import IsNull, Match
@@ -55,7 +55,7 @@ def earlier_keys(context: LakeContext, org: str, new: Iterable[Mapping[str, Any]
         if edit["hash"] in keys:
             yield from ((edit["edit_id"], key) for key in keys[edit["hash"]])
         elif (edit["name"], properties.get("message-id")) in headers:
-            unread.setdefault(edit["hash"], []).append((edit["edit_id"], mail.ENVELOPE in properties))
+            unread.setdefault(edit["hash"], []).append((edit["edit_id"], ENVELOPE in properties))
     for content in _lookup(context, "content", {"hash": set(unread)}, ["body"]):
         for edit_id, is_from_mbox in unread.pop(content["hash"], ()):
             yield from ((edit_id, key) for key in match_keys(bytes(content["body"] or b""), is_from_mbox=is_from_mbox))

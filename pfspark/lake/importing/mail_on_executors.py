@@ -10,13 +10,13 @@ import pyarrow as pa
 from pyspark.sql import DataFrame, Window
 from pyspark.sql import functions as F
 
-from pfspark import mail
 from pfspark.lake.context import LakeContext
 from pfspark.lake.submission import bulk, duplicates
-from pfspark.mail import mail_ids
+from pfspark.mail import mail_ids, posts
+from pfspark.mail.executors import read_batches
 from pfspark.mail.identity import OUTLOOK_PREFIX
 from pfspark.mail.mime import Reason
-from pfspark.mail.posts import EDIT_COLUMNS
+from pfspark.mail.posts import EDIT_COLUMNS, ENVELOPE, Import
 from pfspark.mail.register import match_keys
 from pfspark.mail.rows import BATCH_BYTES, as_arrow
 from pfspark.mail.selection import Counts, Request
@@ -40,7 +40,7 @@ _MESSAGE = (
 
 
 def import_messages(
-    context: LakeContext, org: str, request: Request, posting: mail.Import | None, progress: Callable[[int, int], object]
+    context: LakeContext, org: str, request: Request, posting: Import | None, progress: Callable[[int, int], object]
 ) -> Counts:
     """Parse the sources once, and post the new messages in one commit. `posting` is None for a dry run."""
     evaluator, counts = context.current().evaluator, defaultdict[tuple[str, ...], Counter[str]](Counter)
@@ -64,7 +64,7 @@ def import_messages(
         counts[request.sources[row.pop("no")].folder].update(row)
     if posting and not new.is_empty:
         headers = evaluator.sized_dataframe(new).withColumnRenamed("hash", "sha256").select(*EDIT_COLUMNS)
-        edits = evaluator.run(Relation.lazy(headers.mapInArrow(partial(mail.edits, context=posting), schema_of("edits"))).node)
+        edits = evaluator.run(Relation.lazy(headers.mapInArrow(partial(posts.edits, context=posting), schema_of("edits"))).node)
         bulk.commit(context, edits, parsed, keys=new.node, largest_body=largest)
     return counts
 
@@ -74,7 +74,7 @@ def _parse(context: LakeContext, request: Request, progress: Callable[[int, int]
     evaluator = context.current().evaluator
     batch_bytes = max(BATCH_BYTES, sum(source.size for source in request.sources) // MAX_BATCHES)
     batches = []
-    for mails in mail.read_batches(evaluator.spark, request.sources, batch_bytes=batch_bytes, progress=progress):
+    for mails in read_batches(evaluator.spark, request.sources, batch_bytes=batch_bytes, progress=progress):
         keyed = mails.withColumn("row", F.shiftleft("no", ROW_BITS) + F.col("position")).drop("source")
         batches.append(evaluator.run(Relation.lazy(keyed.withColumnsRenamed({"raw": "body", "sha256": "hash"})).node))
     return reduce(Relation.union, batches)
@@ -175,7 +175,7 @@ def _similar(earlier: DataFrame, *, new: DataFrame) -> DataFrame:
         imported.join(new.select("hash", "key").distinct(), "hash", "left")
         .join(headers, is_same, "left")
         .where("key is not null or has_same_headers")
-        .select("original_id", "hash", F.map_contains_key("properties", mail.ENVELOPE).alias("is_from_mbox"), "key")
+        .select("original_id", "hash", F.map_contains_key("properties", ENVELOPE).alias("is_from_mbox"), "key")
         .distinct()
     )
 

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from pyspark.sql import DataFrame
 from pyspark.sql import functions as F
 
-from pfspark import mail
+from pfspark.mail.posts import ENVELOPE
 from pfspark.spark.data.conversion import struct
 
 IDENTITY = ("org", "store", "path", "item", "version", "hash", "size")
@@ -31,7 +31,7 @@ def parsed(items: DataFrame) -> DataFrame:
 
     parse = F.udf(_parser(), struct(CONTENTS), useArrow=True)
     body = F.when(F.octet_length("body") <= MAIL_BYTES, F.col("body"))
-    is_quoted = F.exists("properties", lambda each: (each["name"] == mail.ENVELOPE) & each["value"].isNotNull())
+    is_quoted = F.exists("properties", lambda each: (each["name"] == ENVELOPE) & each["value"].isNotNull())
     # The generator keeps a filter on a parsed column from being rewritten into a second call of the parser.
     rows = items.where("not deleted").select(*IDENTITY, F.inline(F.array(parse("hash", body, is_quoted))))
     return rows.withColumn("sent_at", F.timestamp_seconds("sent_at"))

@@ -12,7 +12,8 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
 from pfspark import cntext
-from pfspark.eventlog import DeletionEntry, Event, FolderEntry, ItemEntry, one_line, write
+from pfspark.eventlog.event import DeletionEntry, Event, FolderEntry, ItemEntry, one_line
+from pfspark.eventlog.writing import write
 from pfspark.model.constants import HIERARCHY, Action, MessageType
 from pfspark.query.json_records import format_number, set_of
 

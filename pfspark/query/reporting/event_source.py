@@ -11,7 +11,7 @@ from pyspark.sql import Column, DataFrame, Window
 from pyspark.sql import functions as F
 
 from pfspark import cnset
-from pfspark.eventlog import NEW_INCARNATION, REMOVED, Event, event_id_for
+from pfspark.eventlog.event import NEW_INCARNATION, REMOVED, Event, event_id_for
 from pfspark.model.constants import HIERARCHY, PARENT, Flag, MessageType, Outcome, ReplicaStatus
 from pfspark.model.output_schemas import JsonRecord
 from pfspark.model.table import PREDECESSOR, RANGE

@@ -16,11 +16,11 @@ from typing import cast
 import pyarrow as pa
 from pyspark.sql import DataFrame
 
-from pfspark import mail
 from pfspark.errors import ImapError, ImapRefusedError
 from pfspark.mail import delivery
 from pfspark.mail.identity import identify
 from pfspark.mail.mime import parse_headers
+from pfspark.mail.posts import Import, bodies, edits
 from pfspark.mail.rows import MAIL_SCHEMA
 from pfspark.model.constants import MAX_SYNC_DELETIONS, MappingKind
 from pfspark.model.output_schemas import JsonRecord
@@ -261,5 +261,5 @@ class Pull:
             )  # fmt: skip
         mails, folders = pa.Table.from_pylist(rows, _POST_SCHEMA), (sync.active[pair].folders[0] for pair in numbers)
         targets = tuple((folder, sync.post_time(folder)) for folder in folders)
-        posting = mail.Import(sync.store.org, sync.store.name, targets, (time.time_ns(),) * len(numbers), now)
-        sync.submit(pa.Table.from_batches(mail.edits(mails.to_batches(), posting)), mail.bodies(mails, now))
+        posting = Import(sync.store.org, sync.store.name, targets, (time.time_ns(),) * len(numbers), now)
+        sync.submit(pa.Table.from_batches(edits(mails.to_batches(), posting)), bodies(mails, now))

@@ -32,7 +32,7 @@ def test_macos_disconnected_peer_is_rejected(monkeypatch: pytest.MonkeyPatch) ->
 
 
 def test_parallel_import_without_cpu_affinity(monkeypatch: pytest.MonkeyPatch) -> None:
-    sources = discovery.find([conf_folder() / "demo.mbox"])
+    sources = discovery.discover([conf_folder() / "demo.mbox"]).sources
     expected = pa.concat_tables(processes.read_locally(sources))
     monkeypatch.delattr(os, "sched_getaffinity", raising=False)
     monkeypatch.setattr(processes, "MAX_INLINE_GROUPS", 0)
