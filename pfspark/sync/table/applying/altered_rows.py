@@ -32,17 +32,16 @@ from pfspark.sync.table.state.records import Records, read_records
 
 
 def find_damaged_rows(plan: Plan, decisions: Decisions) -> Relation | None:
-    """Return corrected records if a comparison of all rows has found some that no commit explains.
+    """Find the rows that have changed without a commit, as in a damaged file. Return corrected records for them, or None.
 
-    Such rows differ from their records already in the version that the last pass saw. That version is read only if the pass has
-    found more edits than the commits since then have made. A user who asks for the comparison wants every difference sent.
+    Such rows differ from their records already in the version that the last pass saw. That version is read only if a comparison
+    of all rows has found more edits than the commits since then have made. The search is skipped if the user has asked for that
+    comparison (`attempt.is_full`), and so wants every difference sent.
     """
     observed, state, table = plan.observed, plan.observed.state, plan.observed.table
-    if (
-        not (table and state and state.table.commit and decisions.mode.is_full)
-        or observed.attempt.is_full
-        or observed.options.dry_run
-    ):
+    if not (table and state and state.table.commit and decisions.mode.is_full):
+        return None
+    if observed.attempt.is_full or observed.options.dry_run:
         return None
     if not _describes_its_commit(plan) or observed.new_rows is None or decisions.totals.new_rows <= observed.new_rows:
         return None
@@ -55,7 +54,7 @@ def find_damaged_rows(plan: Plan, decisions: Decisions) -> Relation | None:
 
 
 def _describes_its_commit(plan: Plan) -> bool:
-    """Return whether the stored records have exactly the rows of the version that their state names."""
+    """Return whether the stored records match the table version in their state, because no later pass has sent or written."""
     observed = plan.observed
     has_later_pass = any(each.marker for each in observed.new_commits) or plan.writer.has_sent_beyond(observed.cursors)
     is_stored = observed.state in observed.records.states and observed.progress.abandoned is None

@@ -26,7 +26,7 @@ logger = logging.getLogger(__name__)
 
 
 def due_removals(plan: Plan) -> list[LayoutChange]:
-    """Return the changes that drop the constraints and defaults which the source has dropped or changed."""
+    """Return the changes that drop from this copy the constraints and defaults which its source has dropped or changed."""
     observed, alteration = plan.observed, plan.alteration
     if not (alteration and observed.table) or observed.options.dry_run or observed.attempt.keeps_layout:
         return []
@@ -34,7 +34,7 @@ def due_removals(plan: Plan) -> list[LayoutChange]:
 
 
 def remove_parts(plan: Plan, removals: Sequence[LayoutChange]) -> bool:
-    """Make the `due_removals`, and return whether all have succeeded.
+    """Run the `removals` from `due_removals` before the rows are written, and return whether all have succeeded.
 
     A removal that is refused does not prevent the write, which may not need it. `add_parts` then reports it.
     """
@@ -42,7 +42,7 @@ def remove_parts(plan: Plan, removals: Sequence[LayoutChange]) -> bool:
     assert alteration is not None and observed.table is not None
     require_safe_commits(plan)
     require_current(observed, has_read_rows=True)
-    # The pass may have derived its state from the stored one, and only that may be stored again.
+    # First note the coming changes in the state. Use the stored state, because the pass may have modified its own copy.
     stored = next((each for each in observed.records.states if observed.state and each.step == observed.state.step), None)
     if stored and not alteration.changes.items() <= stored.layout.altering.items():
         observed.records.append(stored.about_to_alter(alteration.inherited, alteration.changes))
@@ -50,10 +50,10 @@ def remove_parts(plan: Plan, removals: Sequence[LayoutChange]) -> bool:
 
 
 def add_parts(plan: Plan, state: State, log: PassLog) -> State:
-    """Give a copy that has the source's rows the rest of its layout. Store and return the state that follows.
+    """After the rows are written, alter a copy to match its source's layout. Store and return the updated state.
 
-    What does not fit this site is reported once. Any other part that fails stays a problem, and each pass with work tries it
-    again.
+    A part that is unsafe, or that the rows violate only under this session's settings, is left out and reported once. Any other
+    part that fails stays a problem, and each pass with work tries it again.
     """
     assert plan.alteration is not None
     table, schema = read_written_table(plan.observed, state.table), plan.columns.schema
@@ -81,14 +81,14 @@ def _untrusted(alteration: Alteration, plan: Plan) -> Iterator[str]:
 
 
 def _violation(table: TableView, alteration: Alteration, omission: Omission, plan: Plan) -> Violation | None:
-    """Return how the table's rows violate a constraint that it has refused, or None if the refusal has another cause."""
+    """Return how the table's rows violate the constraint that could not be added, or None if the failure has another cause."""
     required = constraints.of_layout(alteration.wanted), constraints.of_required_columns(alteration.wanted)
     refused = [each for kind in required for each in kind if each.part == omission.part]
     return next(iter(constraints.violations(refused, table.rows(), table.schema, plan.columns.key)), None)
 
 
 def _notice(omission: Omission, violation: Violation | None, plan: Plan) -> Notice:
-    """Return the notice about a part that the table still lacks, or still has."""
+    """Return the notice that a change of the source's layout has failed here, with the `violation` that explains it, if any."""
     if violation is None:
         return Notice(f"its rows replicate, but it lacks a change of its source: {omission.description}", kind=Kind.LAYOUT)
     remedy = f"Correct or delete such rows, and then {plan.observed.request.commands.repeat()}"

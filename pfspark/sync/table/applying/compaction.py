@@ -27,7 +27,7 @@ from pfspark.sync.table.state.records import Records
 MAX_CHANGE_SETS = 32
 """The number of one writer's change sets above which the small ones are merged."""
 CHECKS_PER_TURNOVER = 8
-"""Finding the superseded versions reads the keys of all, so it waits until this fraction of the table's rows are new."""
+"""The search for superseded versions reads all keys, so it waits for `rows / CHECKS_PER_TURNOVER` new versions."""
 
 
 class Due(Enum):
@@ -50,16 +50,15 @@ def schedule(observed: Observation, state: State, sent: int) -> tuple[Due, State
     is_check_due = observed.options.sends and keeps_versions and state.tally.unchecked * CHECKS_PER_TURNOVER >= state.tally.rows
     if is_check_due and is_mostly_superseded(listing, state, sent):
         return Due.SUPERSEDED, state.with_versions_checked()
-    # `complete` has the change sets that have arrived in full.
     own_sets = sum(each.writer == state.folder.writer for each in listing.complete)
     return Due.SMALL_SETS if sent and own_sets >= MAX_CHANGE_SETS else Due.NOTHING, state
 
 
 def is_mostly_superseded(listing: Listing, state: State, sent: int = 0) -> bool:
-    """Return whether the change sets that a table has applied have more superseded versions than it has rows.
+    """Return whether the applied change sets hold more superseded versions than the table has rows, so that pruning pays.
 
-    Each key has one version that is not superseded, and each conflict is another. For a deleted key that is a mark without
-    values, so it does not count as a row. `sent` is the number of versions that the listing lacks.
+    All versions are superseded, except for one per key (even a deleted one) and one per conflict. `sent` is the number of
+    versions that this pass sends, which the listing lacks.
     """
     versions = sent + sum(each.versions for each in listing.complete if not each.follows(state.folder.cursors))
     return versions - state.tally.keys - (state.tally.conflicts or 0) > state.tally.rows
@@ -74,7 +73,7 @@ def compact(request: Request, records: Records, state: State, due: Due) -> bool:
         return False
     store, listing = request.store, _list(request.store, state.folder)
     current = records.read_again(state)
-    if current is None or listing.generation != state.folder.generation:  # another process or a reseed has come between
+    if current is None or listing.generation != state.folder.generation:
         return False
     numerous = [each for each in _by_writer(listing, state.folder, store.name) if len(each) > MAX_CHANGE_SETS]
     for manifests in numerous:
@@ -84,12 +83,13 @@ def compact(request: Request, records: Records, state: State, due: Due) -> bool:
 
 
 def _list(store: Store, position: FolderPosition) -> Listing:
+    """List the folder's change sets again from the current lake, so that those which this pass has sent are included."""
     lookup = store.current()
     return list_change_sets(lookup, position.position_in(open_folder(lookup, store.org, store.name, store.root, store.root_path)))
 
 
 def _prune(store: Store, listing: Listing, state: State) -> bool:
-    """Rewrite this store's batches that have superseded rows, if these outweigh the table. Return whether there were any."""
+    """Prune this store's change sets if the folder `is_mostly_superseded`. Return whether any were rewritten."""
     if not is_mostly_superseded(listing, state):
         return False
     found = pruning.survey(listing, [each for each in listing.complete if not each.follows(state.folder.cursors)])
@@ -114,7 +114,7 @@ def _by_writer(listing: Listing, position: FolderPosition, store: str) -> list[l
 
 
 def _small_ones(manifests: Sequence[Manifest]) -> Sequence[Manifest]:
-    """Leave out the leading change sets that are larger than all later ones together, so that each row is rewritten rarely."""
+    """Return the change sets to merge. To limit rewrites, skip leading ones that outweigh all later ones (at most half)."""
     first = 0
     while first < len(manifests) // 2 and manifests[first].versions > sum(each.versions for each in manifests[first + 1 :]):
         first += 1

@@ -60,7 +60,7 @@ class _Lag(NamedTuple):
 
 
 def _lag(plan: Plan, state: State, earlier: TableFacts, *, has_worked: bool) -> _Lag:
-    """Return the table's lag, which changes only if the pass may write it, and has had work or has seen new arrivals."""
+    """Return how far the table is behind. The `earlier` values stay, unless the pass may write and has had work or arrivals."""
     listing, snapshot = plan.observed.listing, plan.observed.lookup.snapshot
     of_others = (each for each in listing.all_sets if each.manifest.store != listing.folder.store)
     arrived = digest([(each.manifest.id, each.is_complete) for each in of_others])
@@ -75,9 +75,10 @@ def _lag(plan: Plan, state: State, earlier: TableFacts, *, has_worked: bool) -> 
 
 
 def _sum(plan: Plan, state: State) -> TableSum | None:
-    """Return what the other sites compare their tables with.
+    """Return the table's checksum and the position that it belongs to, by which other sites check that their tables are equal.
 
-    Two tables may differ for a while if one lacks the successors of pruned rows, or has yet to compose a row of several versions.
+    The position (`applied`) is empty, which prevents a comparison, while tables may rightly differ: this one lacks the successors
+    of pruned rows, or a waiting row has yet to be composed of versions with different columns.
     """
     if (checksum := state.tally.checksum) is None:
         return None

@@ -47,7 +47,7 @@ def next_state(plan: Plan, decisions: Decisions, held: Held, notices: Sequence[N
 
 
 def _table_position(plan: Plan, decisions: Decisions, held: Held, tally: Tally) -> TablePosition:
-    """Return the version of the table that the pass has read, and what it leaves unsent of that."""
+    """Return the part of the next state that describes the table: the version that the pass has read, and what stays unsent."""
     last, table = plan.observed.state, plan.observed.table
     position = TablePosition(
         columns=plan.columns.schema.jsonValue(),
@@ -61,7 +61,7 @@ def _table_position(plan: Plan, decisions: Decisions, held: Held, tally: Tally) 
 
 
 def _folder_position(plan: Plan, cursors: dict[str, int]) -> FolderPosition:
-    """Return the position in the folder that goes with the new `cursors`."""
+    """Return the part of the next state that describes the folder, given the new `cursors`."""
     observed, listing, last = plan.observed, plan.observed.listing, plan.observed.state
     return FolderPosition(
         writer=plan.writer.label,
@@ -79,6 +79,7 @@ def _folder_position(plan: Plan, cursors: dict[str, int]) -> FolderPosition:
 
 
 def _layout_progress(plan: Plan) -> LayoutProgress:
+    """Return the part of the next state that says what layout the table has inherited, and whether its own is still unsent."""
     last = plan.observed.state
     return LayoutProgress(
         inherited=_inherited(plan),
@@ -89,6 +90,7 @@ def _layout_progress(plan: Plan) -> LayoutProgress:
 
 
 def _summary(plan: Plan, decisions: Decisions, held: Held, tally: Tally, notices: Sequence[Notice]) -> PassSummary:
+    """Return the part of the next state that tells the next pass this one's options, holds and notices."""
     observed, totals = plan.observed, decisions.totals
     has_sent_deletions = any(each.summary.sends_deletions for each in (observed.state, observed.former_state) if each)
     return PassSummary(
@@ -98,7 +100,7 @@ def _summary(plan: Plan, decisions: Decisions, held: Held, tally: Tally, notices
         rows_before_hold=_rows_before_hold(plan, held, tally),
         sends_deletions=has_sent_deletions or observed.options.allowed_to_send is Allowed.ROWS_AND_DELETIONS,
         known=decisions.known_rows + totals.shown_edits + totals.written,
-        notices=[Notice(each.text, rows=each.rows, kind=each.kind) for each in notices],  # as they are read again
+        notices=[Notice(each.text, rows=each.rows, kind=each.kind) for each in notices],  # in their stored form
     )
 
 
@@ -118,7 +120,7 @@ def _inherited(plan: Plan) -> dict[str, str] | None:
 def _rows_before_hold(plan: Plan, held: Held, tally: Tally) -> dict[Wait, int]:
     """Return the size of the affected table at the start of each hold.
 
-    A pass that sees no deletions in a direction keeps that size, because the rows that it writes must not dilute the loss.
+    If this call leaves out the deletions of a direction, the earlier size is kept, so that new rows do not dilute the loss.
     """
     last, options = plan.observed.state, plan.observed.options
     is_reviewed = {Wait.SEND: options.sends and options.delete, Wait.WRITE: plan.may_write and options.delete}
@@ -128,9 +130,10 @@ def _rows_before_hold(plan: Plan, held: Held, tally: Tally) -> dict[Wait, int]:
 
 
 def _unsent_rebuild(rebuild: Rebuild | None, held: Held, tally: Tally) -> UnsentRebuild | None:
-    """Return the rebuild or the overwrite whose edits still wait after this pass, which has left the `tally`, or None.
+    """Return the rebuild or overwrite that the next pass must still treat as unsent, or None. `tally` is that after this pass.
 
-    One that has left the table empty has had no rows to send. The load that follows it must not be added to the former rows.
+    It stays unsent while edits wait, if it is held, may not be sent by this pass, or has left the table empty. In the last case,
+    the load that follows belongs to it, and must not be added to the former rows.
     """
     waits = rebuild is not None and (held.withholds_rows or not rebuild.is_sendable or not tally.table_rows)
     return rebuild.unsent if rebuild and waits and tally.waiting[Wait.SEND] else None
@@ -153,9 +156,9 @@ def _cursors(plan: Plan, sends: bool) -> dict[str, int]:
 
 
 def _superseding(plan: Plan, cursors: Mapping[str, int]) -> dict[str, int]:
-    """Return the numbers beyond the `cursors` that may supersede the versions which applied change sets have left out.
+    """Return, by writer, the number that the table must still reach to get the successors of rows that were pruned.
 
-    Until the table reaches them, it may have neither version of such a row.
+    An applied change set may lack a version because a later one supersedes it. Until that arrives, the table has neither.
     """
     last, listing = plan.observed.state, plan.observed.listing
     numbers = [*(last.folder.superseding.items() if last else ())]
@@ -164,7 +167,7 @@ def _superseding(plan: Plan, cursors: Mapping[str, int]) -> dict[str, int]:
 
 
 def _tokens(plan: Plan, cursors: Mapping[str, int]) -> dict[str, str]:
-    """Return the token of the pass at each of the new `cursors`, as far as it is known."""
+    """Return, by writer, the random token of the pass at its new cursor, if known. It tells the branches of a fork apart."""
     observed, writer = plan.observed, plan.writer
     earlier = observed.state.folder.tokens if observed.state else {}
     known = {(each, observed.cursors.get(each)): token for each, token in earlier.items()}

@@ -24,9 +24,9 @@ def will_commit(plan: Plan, decisions: Decisions, replacement: Replacement | Non
 
 
 def require_safe_commits(plan: Plan) -> None:
-    """Raise RefusedError if a commit of the pass could replace another writer's, unless the user has ruled that out.
+    """Raise RefusedError if the table has other writers, and its storage could lose one of two concurrent commits.
 
-    This runs no statement.
+    The user can lift this by declaring that the writers never overlap, or share one driver. This runs no statement.
     """
     table = plan.observed.written_table
     if table is None or not _has_other_writers(plan, table) or not (storage := _unsafe_storage(table)):
@@ -42,7 +42,7 @@ def require_safe_commits(plan: Plan) -> None:
 
 
 def _has_other_writers(plan: Plan, table: TableView) -> bool:
-    """Return whether the table's recent history shows another writer, or the rows that it has sent show an earlier one."""
+    """Return whether anyone but the sync writes the table: its recent history shows that, or it has had edits to send."""
     has_sent_rows = any(each.versions for each in plan.writer.change_sets)
     return has_sent_rows or any(each.shows_other_writer for each in table.history.commits)
 
@@ -54,6 +54,6 @@ def _unsafe_storage(table: TableView) -> str | None:
         return None
     if log_stores.needs_single_driver(table.spark, location):
         return "on S3, unless spark.delta.logStore coordinates the writers"
-    # `collisions` sees only the commits that are made on this machine.
+    # `delta.collisions` guards a local table, but cannot see the commits that other machines make on a network file system.
     log = local_files.visible_log(location)
     return "on NFS or SMB" if log and Mounts().is_remote(log.stat()) else None

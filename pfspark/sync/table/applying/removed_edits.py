@@ -40,10 +40,14 @@ _TAG = f"{MARKER_PREFIX}undo"
 
 
 def after_pass(plan: Plan, decisions: Decisions) -> list[tuple[int, int]]:
-    """Return the `State.removed_edits` that a pass leaves. It has some only if it carries out a rejection."""
+    """Return the unsent edits that a rejected overwrite has removed, as the table versions (before, after) around each run.
+
+    The next state stores them for `repeat`. The list is empty unless this pass carries out a rejection. If the history no longer
+    shows the edits, this only warns.
+    """
     observed, inputs, table = plan.observed, decisions.inputs, plan.observed.written_table
-    refills_unasked = observed.action is Action.REFILL and not observed.options.refill
-    if table is None or not (refills_unasked or not inputs.restored.is_empty or not inputs.discarded.is_empty):
+    rejects_by_refill = observed.action is Action.REFILL and not observed.options.refill
+    if table is None or (not rejects_by_refill and inputs.restored.is_empty and inputs.discarded.is_empty):
         return []
     if (unsent := find_unsent_commits(observed, table)) is None:
         state = observed.state or observed.former_state
@@ -56,33 +60,35 @@ def after_pass(plan: Plan, decisions: Decisions) -> list[tuple[int, int]]:
 
 
 def repeat(observed: Observation, state: State) -> None:
-    """Make the `removed_edits` of a state again, one series in each commit, and store that they are done."""
+    """Redo the edits that a rejected overwrite has removed, in one commit for each run, and store that they are done."""
     require_current(observed)
     for before, after in state.table.removed_edits:
         table = read_written_table(observed, state.table)
         try:
-            overtaken = try_read(partial(_repeat_span, observed, table, before, after), "Cannot repeat the removed edits")
+            skipped = try_read(partial(_repeat_span, observed, table, before, after), "Cannot repeat the removed edits")
         except RefusedError as error:
             logger.info("Cannot repeat the removed edits: %s", error)
-            overtaken = None
-        if overtaken != 0:
-            _warn(table, after, "their rows have changed since" if overtaken else "they cannot be read or written")
+            skipped = None
+        if skipped != 0:
+            _warn(table, after, "their rows have changed since" if skipped else "they cannot be read or written")
     observed.records.append(state.with_edits_repeated())
 
 
 def _repeat_span(observed: Observation, table: TableView, before: int, after: int) -> int:
-    """Make the edits between two versions again, and return the number of those that later changes have overtaken."""
+    """Redo the edits between two table versions. Return how many were skipped, because their rows have changed again since."""
     assert observed.state is not None
     evaluator, key = observed.lookup.evaluator, observed.state.table.key
     earlier, later, present = (_keyed_rows(table, key, each) for each in (before, after, None))
-    first, second, third = (
+    hashes_before, hashes_after, hashes_now = (
         lazy(each.select("key", "hash"), ROWS, table.estimated_rows).node for each in (earlier, later, present)
     )
-    missing = evaluator.run(row_recovery.missing_edits(first, second, present=third, has_key=bool(key))).frame(table.spark)
+    missing = evaluator.run(row_recovery.missing_edits(hashes_before, hashes_after, present=hashes_now, has_key=bool(key))).frame(
+        table.spark
+    )
     edits = missing.where("not is_overtaken")
     writes = _updates(edits, earlier, later) if key else _insertions_and_removals(edits, earlier, later)
     [counts] = to_records(writes.agg(F.count("*").alias("writes"), F.count_if("is_removal").alias("removals")))
-    # Deletions that would have been held are among those that the administrator has rejected.
+    # The net loss is removals minus other writes. If it would have been held, the rejection covers these removals too.
     if Loss(2 * counts["removals"] - counts["writes"], observed.tally.rows).exceeds(observed.options.limit):
         writes, counts["writes"] = writes.where("not is_removal"), counts["writes"] - counts["removals"]
     if counts["writes"]:
@@ -93,21 +99,21 @@ def _repeat_span(observed: Observation, table: TableView, before: int, after: in
 
 
 def _keyed_rows(table: TableView, key: tuple[str, ...], version: int | None) -> DataFrame:
-    """Return the rows of a version in the table's present columns, with their `hash`, and a `key` that may be just that."""
+    """Return a version's rows in the present columns, with `hash` and `key` (the hash, if there is no key). -1 has no rows."""
     identity = table.identity(key)
     rows = table.rows().limit(0) if version == -1 else table.rows_as(table.schema, version)
     return rows.withColumn("hash", F.expr(identity.hash)).withColumn("key", F.expr(identity.key if key else "string(hash)"))
 
 
 def _updates(edits: DataFrame, earlier: DataFrame, later: DataFrame) -> DataFrame:
-    """Return the writes for the `missing_edits` of a table with a key. A removal has the values of the row that it removes."""
+    """Return the writes that redo `edits` in a table with a key. Each edit has the row's hash `before` and `after` it."""
     written = later.join(edits, "key").where("hash = after").withColumn("is_removal", F.lit(False))
     removed = earlier.join(edits, "key").where("after is null").withColumn("is_removal", F.lit(True))
     return written.unionByName(removed).dropDuplicates(["key"]).withColumnRenamed("before", "expected")
 
 
 def _insertions_and_removals(edits: DataFrame, earlier: DataFrame, later: DataFrame) -> DataFrame:
-    """Return the writes for the `missing_edits` of a table without a key."""
+    """Return the writes that redo `edits` in a table without a key. Each has the number of equal rows `before` and `after`."""
     counts = edits.fillna(0)
     inserted, removed = (row_instances.with_positions(each.join(counts, "key")) for each in (later, earlier))
     writes = inserted.where("position > before").unionByName(removed.where("position > after"))

@@ -59,7 +59,7 @@ _LEFT_OUT = {
 
 
 def standing_notices(plan: Plan, state: State | None) -> Iterator[Notice]:
-    """Yield all notices that hold for as long as the table has a `state` and its folder does not change. No row is read."""
+    """Yield the notices that follow from the `state` and the folder alone, so that even an idle pass reports them."""
     if state:
         yield from _edits_of_receiver(plan.observed, state)
     yield from _folder_notices(plan)
@@ -80,7 +80,7 @@ def _edits_of_receiver(observed: Observation, state: State) -> Iterator[Notice]:
 
 
 def _missing_successors(plan: Plan, position: FolderPosition) -> Iterator[Notice]:
-    """Yield a notice if the table has got pruned change sets, but not yet the versions that supersede their missing rows."""
+    """Yield a notice if the table may lack rows, because their versions were pruned in favor of some that have not arrived."""
     if stores := " and ".join(sorted({*map(generations.store_of, position.superseding)})):
         cause = f"it may lack rows that site {stores} has changed, because those changes have not arrived"
         yield Notice(cause, keep_replicating(plan.observed.request.commands))
@@ -183,8 +183,8 @@ def returned_rows(decisions: Decisions, observed: Observation, situation: Situat
     # The table's rows after the last pass do not show a deletion that was being held back then.
     announced = observed.announced_deletions
     has_evidence = decisions.inputs.has_synchronized_rows and not (announced and announced.count)
-    has_no_evidence = observed.state is None and not has_evidence and situation not in (Situation.RESET, Situation.REPLACEMENT)
-    if not (inserted and has_no_evidence) or all(each.only_adds_rows for each in observed.new_commits):
+    may_undo_deletions = observed.state is None and not has_evidence and situation not in (Situation.RESET, Situation.REPLACEMENT)
+    if not (inserted and may_undo_deletions) or all(each.only_adds_rows for each in observed.new_commits):
         return
     examples = _examples(decisions.materialized(), f"action = '{RowAction.WRITE}' and current is null")
     notice = Notice(
@@ -211,9 +211,8 @@ def report_replacement(observed: Observation, replacement: Replacement, log: Pas
     for each in replacement.omitted:
         advise_omission(table.name, each)
     if observed.action is Action.REFILL and not table.is_unwritten:
-        report_discarded_rows(
-            observed, table, f"Refilled table {table.name.shown}", comparison.removed if comparison else None, log
-        )
+        discarded = comparison.removed if comparison else None
+        report_discarded_rows(observed, table, f"Refilled table {table.name.shown}", discarded, log)
 
 
 def report_discarded_rows(observed: Observation, table: TableView, cause: str, count: int | None, log: PassLog) -> None:

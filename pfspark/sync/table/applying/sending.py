@@ -45,11 +45,8 @@ def send(plan: Plan, decisions: Decisions, held: Held, state: State, log: PassLo
         return False
     observed, writer, table = plan.observed, plan.writer, plan.observed.table
     assert table is not None
-    generation, former_layout, overwrite = (
-        observed.listing.generation,
-        observed.former_layout,
-        _overwrite(plan, decisions.totals.sent),
-    )
+    generation, former_layout = observed.listing.generation, observed.former_layout
+    overwrite = _overwrite(plan, decisions.totals.sent)
     # Bounds stay in the lake for good. Those of a table without a key are values of its rows, which must be erasable.
     has_bounds, removed = bool(plan.columns.key) or observed.listing.folder.erase_within is False, decisions.inputs.removed
     has_updates = decisions.totals.sent_deletions > 0 and may_have_updated(observed, has_new_rows=decisions.totals.sent_rows > 0)
@@ -121,7 +118,7 @@ def _held_deletions(observed: Observation, held: Held) -> HeldDeletions | None:
 def _undo_advice(observed: Observation, deletions: int) -> Iterator[str]:
     """Yield the statement that brings back the rows which a user has deleted since the last pass.
 
-    `deletions` is the number that this pass has sent. There is none if the last pass held outgoing deletions, because its
+    `deletions` is the number that this pass has sent. Nothing is yielded if the last pass held outgoing deletions, because its
     version of the table already lacks the held rows.
     """
     state, table = observed.state, observed.table

@@ -32,7 +32,7 @@ def layout_for_copy(plan: Plan, source: Layout) -> tuple[Layout, list[str]]:
     No statement can remove the expression of a generated column later, so the incoming rows are read to check it first.
     """
     layout, omitted = layouts.trusted(source, plan.columns.schema)
-    if not (generated := [each for each in constraints.of_layout(layout) if each.removal is None]):
+    if not (generated := [each for each in constraints.of_layout(layout) if each.removal is None]):  # CHECKs have a `removal`
         return layout, omitted
     reader = open_batches(plan.observed.listing, plan.incoming, plan.columns.schema)
     versions = Relation(lambda _spark: reader.with_values().where("hash IS NOT NULL"), estimated_rows=reader.count)
@@ -41,20 +41,18 @@ def layout_for_copy(plan: Plan, source: Layout) -> tuple[Layout, list[str]]:
 
 
 def fit_replacement(plan: Plan, decisions: Decisions, composed: PackedRows | None, replacement: Replacement) -> Replacement:
-    """Return a replacement without the parts of its wanted layout with which Delta would refuse the overwrite.
+    """Remove from a replacement's wanted layout the constraints and partitioning with which Delta would refuse the overwrite.
 
-    The expressions of this site's users stay, except that a refill is the way to remove that of a generated column.
+    Only the source's constraints are removed. Those of local users stay, except that a refill may make a generated column plain.
     """
     table, current, wanted, request = replacement.table, replacement.current, replacement.wanted, plan.observed.request
     of_source = [*constraints.of_layout(plan.observed.listing.layout or Layout())]
-    # The others are added after the rows, by statements that check them.
+    # Only constraints that the table has already can refuse the overwrite. New ones are added after the rows.
     kept = [each for each in constraints.of_layout(wanted) if each in constraints.of_layout(current)]
     removable = [each for each in kept if each in of_source or (plan.observed.options.refill and each.removal is None)]
     unfit = _unfit_expressions(plan, removable, _new_rows(readable_decisions(decisions), composed)) if removable else []
-    wanted, omitted = (
-        wanted.without([each.constraint.part for each in unfit]),
-        [*replacement.omitted, *map(describe_unfit, unfit)],
-    )
+    wanted = wanted.without([each.constraint.part for each in unfit])
+    omitted = [*replacement.omitted, *map(describe_unfit, unfit)]
     keeps_shape = table.has_shape(current, wanted, plan.columns.schema)
     if wanted.partition_columns and not (keeps_shape or table.can_be_partitioned):
         remedy = f"To get it, drop this table when its edits are sent, and then {request.commands.repeat('--refill')}"
@@ -64,9 +62,9 @@ def fit_replacement(plan: Plan, decisions: Decisions, composed: PackedRows | Non
 
 
 def find_unfit_constraints(plan: Plan, decisions: Decisions, composed: PackedRows | None) -> list[Violation]:
-    """Return the constraints that the table has inherited, and that the rows to write violate only in this session.
+    """Return the inherited constraints to drop, because the rows to write may violate them only under this session's settings.
 
-    Raise RefusedError if a row violates another one.
+    Raise RefusedError if a row violates any other constraint of the table.
     """
     table = plan.observed.table
     if not (table and decisions.totals.written and (required := [*constraints.of_table(table)])):
@@ -79,7 +77,7 @@ def find_unfit_constraints(plan: Plan, decisions: Decisions, composed: PackedRow
 
 
 def drop_constraints(table: TableView, unfit: Iterable[Violation], log: PassLog) -> None:
-    """Drop the results of `find_unfit_constraints`, and report each."""
+    """Drop from the table the constraints that `find_unfit_constraints` has returned, and report each."""
     for each in unfit:
         failure = f"refuses the rows of other sites, and must do without {describe_unfit(each)}. That has failed"
         schema_changes.alter(table, [f"ALTER TABLE {table.name.sql} {each.constraint.removal}"], failure)
@@ -98,6 +96,6 @@ def _new_rows(decisions: Decisions, composed: PackedRows | None) -> DataFrame:
 
 
 def _unfit_expressions(plan: Plan, candidates: Iterable[Constraint], rows: DataFrame) -> list[Violation]:
-    """Return the violations that the settings of this session may cause."""
+    """Return the violations of the `candidates` by these `rows` that may be due to this session's time zone or ANSI mode."""
     found = constraints.violations([*candidates], rows, plan.columns.schema, plan.columns.key)
     return [each for each in found if each.session_cause]

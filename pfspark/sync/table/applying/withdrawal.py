@@ -35,8 +35,8 @@ from pfspark.sync.table.state.parts import UnsentRebuild
 def own_fork(observed: Observation) -> Fork | None:
     """Return a fork among the change sets that this table has sent, if there is one."""
     label = observed.state and observed.state.folder.writer
-    is_own = (each for each in observed.listing.forks if each.writer == label or each.sets[0].source == observed.source)
-    return next(is_own, None)
+    own_forks = (each for each in observed.listing.forks if each.writer == label or each.sets[0].source == observed.source)
+    return next(own_forks, None)
 
 
 def describe_fork(fork: Fork, commands: Commands) -> Notice:
@@ -58,9 +58,9 @@ class Withdrawal(NamedTuple):
 
 
 def plan_withdrawal(observed: Observation, fork: Fork) -> Withdrawal | None:
-    """Choose the branch that stays. Return None if some of the change sets have yet to arrive."""
+    """Choose the branch of a fork that stays, normally the oldest. Return None if change sets have yet to arrive."""
     branches = fork.branches
-    # Whatever disagrees with an earlier withdrawal is a remnant of the withdrawn branch, or comes from this table.
+    # A branch that an earlier withdrawal has kept (`closed`) stays again. The others are then remnants, or come from this table.
     closed = [each for each in branches if any(above == fork.number for one in each for above, _ in one.withdrawn)]
     kept = min(closed or branches, key=lambda each: (each[-1].commit.micros, each[-1].number, each[-1].id))
     others = [each for each in branches if each != kept]
@@ -70,7 +70,7 @@ def plan_withdrawal(observed: Observation, fork: Fork) -> Withdrawal | None:
 
 
 def withdraw(observed: Observation, withdrawal: Withdrawal) -> None:
-    """End a fork in one commit."""
+    """End a fork in one commit: close the kept branch, delete the others, and post again what only they have."""
     listing, (fork, kept, others, undone) = observed.listing, withdrawal
     withdrawn = [each for each in fork.sets if each not in kept]
     end = max(observed.cursors.get(fork.writer, START), *(each.number for each in fork.sets)) + 1
@@ -85,7 +85,10 @@ def withdraw(observed: Observation, withdrawal: Withdrawal) -> None:
 
 
 def _remember_overwrite(observed: Observation, withdrawn: Sequence[Manifest], kept: Sequence[Manifest]) -> None:
-    """Store a withdrawn overwrite as unsent if the other branch has a rival, to whose rows it must not be added."""
+    """Mark a withdrawn overwrite of a table without a key as unsent, if the kept branch has an overwrite too.
+
+    The next pass then treats it as an overwrite again. As plain insertions, its rows would be added to those of the other one.
+    """
     state, overwrites = observed.state, [each.overwrite for each in withdrawn if each.overwrite and not each.key]
     is_stored = state in observed.records.states
     if state and is_stored and not state.table.unsent_rebuild and overwrites and any(each.overwrite for each in kept):
@@ -101,7 +104,11 @@ def _is_in_table(observed: Observation, fork: Fork, branch: Sequence[Manifest]) 
 
 
 def _under_new_writer(listing: Listing, fork: Fork, branch: Sequence[Manifest], *, only_losers: bool) -> list[DataFrame]:
-    """Return the posts of a change set with the undominated versions of a branch, or with its losers, if there are any."""
+    """Return the posts that save the versions of a withdrawn branch, as a change set of a new writer, or none if it has none.
+
+    Superseded versions are left out. With `only_losers`, only those that have lost a conflict are saved, because the table still
+    has the others, and sends them again.
+    """
     evaluator, sets = listing.lookup.evaluator, [each for each in branch if each in listing.complete]
     of_others = [each for each in listing.complete if each.writer != fork.writer]
     if not sets or (only_losers and not of_others):
@@ -120,14 +127,14 @@ def _under_new_writer(listing: Listing, fork: Fork, branch: Sequence[Manifest], 
     )  # fmt: skip
     rows = batches.open_batches(listing, sets, schema).with_values().join(wanted, [*row_versions.IDENTITY], "left_semi")
     before_fork = F.struct(F.lit(fork.writer).alias("origin"), F.lit(fork.number).cast("bigint").alias("cn"))
-    return [
-        batches.posts(rows.withColumn("predecessors", F.array_append(or_empty(F.col("predecessors")), before_fork)), manifest)
-    ]
+    rows = rows.withColumn("predecessors", F.array_append(or_empty(F.col("predecessors")), before_fork))
+    return [batches.posts(rows, manifest)]
 
 
 def _closing_manifest(kept: Sequence[Manifest], number: int, withdrawn: set[tuple[int, int]]) -> Manifest:
-    """Describe the empty change set that follows those which are `kept`. Its chain has theirs, to disagree with the withdrawn."""
+    """Return the manifest of the empty change set that ends the `kept` branch, and announces the `withdrawn` ranges."""
     last = kept[-1]
+    # It repeats the chain of the kept branch, so that a withdrawn change set which arrives later still shows as a fork.
     chain = forks.joined_chain(kept) or (Link(last.number, ""),)
     same = last.model_dump(include={"writer", "key", "columns", "source", "commit", "generation", "held", "has_all_edits"})
     return Manifest(
@@ -137,7 +144,7 @@ def _closing_manifest(kept: Sequence[Manifest], number: int, withdrawn: set[tupl
 
 
 def _part_before(listing: Listing, merged: Sequence[Manifest], number: int) -> DataFrame:
-    """Return the posts of the versions up to a `number`, which a compaction has `merged` with those of the withdrawn branch."""
+    """Return the posts that save the versions up to the fork's `number`, which compaction has `merged` into withdrawn sets."""
     versions = batches.open_batches(listing, merged, listing.schema(merged)).with_values().where(f"cn <= {number}")
     whole = rewriting.rewritten_manifest(listing, merged, versions.count(), {})
     update = {

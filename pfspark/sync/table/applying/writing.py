@@ -60,7 +60,7 @@ def discard_abandoned_write(plan: Plan) -> None:
     observed = plan.observed
     if (abandoned := observed.progress.abandoned) is None:
         return
-    if observed.state and plan.situation.is_recovery:  # these records may be all that shows the need for a recovery
+    if observed.state and plan.situation.is_recovery:  # the abandoned records may be the only sign that it is needed
         observed.records.append(observed.state.in_doubt())
     observed.records.discard(abandoned)
 
@@ -152,7 +152,7 @@ def finish_layout(observed: Observation, state: State) -> State:
 
 
 def read_written_table(observed: Observation, position: TablePosition) -> TableView:
-    """Open the table that a `position` describes again. Raise TableChangedError if another table has taken its name."""
+    """Read the table again after a write. Raise TableChangedError if its ID is no longer the one in `position`."""
     table = TableView.read(observed.request.store.tables.spark, observed.request.name)
     if table.detail.id != position.table_id:
         raise TableChangedError
@@ -160,7 +160,7 @@ def read_written_table(observed: Observation, position: TablePosition) -> TableV
 
 
 def store_altered(observed: Observation, state: State) -> State:
-    """Store and return the `state` that follows ALTER statements, moved past them if the next pass need not examine them."""
+    """Store and return the `state` after ALTER statements. It moves to the latest commit if only the layout has changed."""
     altered = TableView.read(observed.request.store.tables.spark, observed.request.name)
     altered = altered.with_history_from(state.table.commit.version) if state.table.commit else altered
     altered.sync_to_disk()
@@ -170,7 +170,7 @@ def store_altered(observed: Observation, state: State) -> State:
 
 
 def _has_only_new_layout(table: TableView, position: TablePosition) -> bool:
-    """Return whether the table's log continues `position` with commits that have changed neither a value nor the columns."""
+    """Return whether this is still the table of `position`, and no later commit has changed a value or the columns."""
     if not (position.commit and table.detail.id == position.table_id and table.history.has_exactly(position.commit)):
         return False
     commits = table.history.after(position.commit.version)
@@ -181,7 +181,7 @@ def _has_only_new_layout(table: TableView, position: TablePosition) -> bool:
 
 
 def prepare_creation(plan: Plan) -> None:
-    """Give a missing table its directory, and warn if it will need column mapping."""
+    """Prepare to create the table: create the directory for its path if necessary, and warn if it needs column mapping."""
     request = plan.observed.request
     if request.name.path and not request.inherits_access:
         new_locations.create_directory(request.store.tables.spark, request.name.path)
@@ -195,9 +195,8 @@ def _prepare_table(plan: Plan, *, has_writes: bool) -> TableView | None:
     Return None if it does not exist yet. Raise TableChangedError if a user has replaced it or changed its columns meanwhile.
     """
     table, needs = plan.observed.written_table, plan.columns
-    if table is None or not (
-        plan.may_write and (needs.missing or (needs.preparations and (has_writes or plan.observed.outdated_table)))
-    ):
+    writes_rows = has_writes or plan.observed.outdated_table is not None  # an outdated table is overwritten
+    if table is None or not (plan.may_write and (needs.missing or (needs.preparations and writes_rows))):
         return table
     schema_changes.alter(table, [*needs.preparations, *schema_changes.statements_for(table, needs.missing)])
     altered = table.read_again()

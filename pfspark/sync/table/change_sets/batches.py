@@ -47,7 +47,7 @@ _MISSING = f"Some of its replicated rows are missing from the lake. {AUDIT}"
 
 
 class Digest(BaseModel, frozen=True):
-    """What a batch of a first copy has: a number of `rows`, the sum of their `hashes`, and their `bounds`."""
+    """The summary of one batch of a first copy: its number of `rows`, the sum of their `hashes`, and their `bounds`."""
 
     rows: int
     hashes: int
@@ -88,7 +88,7 @@ class BatchReader:
 
     @property
     def first_copy(self) -> Manifest | None:
-        """The manifest if this reads only one change set, and that is a large first copy. Otherwise None.
+        """The manifest of the large first copy, if that is the only change set of this reader. Otherwise None.
 
         The versions of such a copy share their number, time and rank, which the manifest has (`shared`).
         """
@@ -137,7 +137,7 @@ class BatchReader:
         lookup, stored = self.listing.lookup, manifests[0].table_schema
         spark, identity = lookup.evaluator.spark, RowIdentity(stored, manifests[0].key)
         positions, bodies = [*(range(len(stored)) if has_values else identity.key_fields)], self.bodies.frame(spark)
-        if (only := self.first_copy) and only.shared:  # the manifest has the other fields
+        if (only := self.first_copy) and only.shared:  # all rows have the same version fields, which the manifest has
             decoded = encoding.decode(bodies, stored, positions, stores_keys=not only.key, fields=["hash", *extra])
             decoded = only.shared.add_to(decoded, only.writer).withColumn("lacks", F.array().cast("array<string>"))
         else:
@@ -158,7 +158,7 @@ class BatchReader:
 def open_batches(
     listing: Listing, manifests: Collection[Manifest], schema: StructType, *, only: Collection[str] | None = None
 ) -> BatchReader:
-    """Find the bodies of some change sets, or `only` those with some hashes, unread. Raise LakeError if one is missing."""
+    """Return a lazy reader of some change sets, or `only` of the bodies with these hashes. Raise LakeError if one is missing."""
     with_versions = [each for each in manifests if each.versions and (only is None or only)]
     batches = listing.batches_of(with_versions)
     if not with_versions:
@@ -166,13 +166,12 @@ def open_batches(
     lookup = listing.lookup
     assert lookup.snapshot is not None
     hashes = lookup.values(batches, "hash") if only is None else only
-    return BatchReader(
-        listing, with_versions, schema, batches, locate_bodies(lookup.evaluator, lookup.snapshot, hashes, _MISSING)
-    )
+    bodies = locate_bodies(lookup.evaluator, lookup.snapshot, hashes, _MISSING)
+    return BatchReader(listing, with_versions, schema, batches, bodies)
 
 
 def _stored_bodies(evaluator: Evaluator, snapshot: Snapshot, wanted: Collection[str], failure: str) -> list[dict[str, Any]]:
-    """Return the `SIZED_LOCATIONS` of some bodies. Raise LakeError with the text `failure` if one is missing."""
+    """Return the hash, size and time of each stored copy of the `wanted` bodies. Raise LakeError(`failure`) if one is missing."""
     stored = listed(evaluator, evaluator.matching(content_of(snapshot).select(SIZED_LOCATIONS), _hashes(wanted)), "hash")
     if len({row["hash"] for row in stored}) != len(wanted):
         raise LakeError(failure)
@@ -193,7 +192,7 @@ def locate_bodies(evaluator: Evaluator, snapshot: Snapshot, wanted: Collection[s
         bodies = candidates.where(lambda column: any_of([column("hash") == each for each in sorted(wanted)]))
     else:
         bodies = evaluator.matching(candidates, _hashes(wanted))
-    if sum(row["size"] or 0 for row in stored) <= FETCHED_BYTES:  # each query that decodes them would plan a scan of Delta
+    if sum(row["size"] or 0 for row in stored) <= FETCHED_BYTES:  # fetch small bodies once, to save a scan in each query
         bodies = bodies.fetched()
     return bodies if len(stored) == len(wanted) else evaluator.run_or_plan(_one_intact_copy(bodies.node))
 
@@ -238,7 +237,7 @@ def posts(versions: DataFrame, manifest: Manifest, *, count: int | None = None, 
 
 
 def reposts(listing: Listing, manifest: Manifest, versions_by_hash: Mapping[str, int]) -> DataFrame:
-    """Return the edits that make stored bodies batches of another change set. No site that has them transfers them again."""
+    """Return the edits that reuse stored bodies as the batches of a new change set, so that no site transfers them again."""
     evaluator, snapshot = listing.lookup.evaluator, listing.lookup.snapshot
     assert snapshot is not None
     sizes = {row["hash"]: row["size"] for row in _stored_bodies(evaluator, snapshot, versions_by_hash, _MISSING)}

@@ -28,12 +28,12 @@ class Fork(NamedTuple):
     sets: Sequence[Manifest]
 
     def links_of(self, manifest: Manifest) -> set[Link]:
-        """Return the known links of a change set that lie beyond the fork."""
+        """Return the links of a change set's passes after the fork, except for those whose token is unknown."""
         return {each for each in manifest.chain if each.number > self.number and each.token}
 
     @property
     def branches(self) -> list[list[Manifest]]:
-        """The `sets`, grouped by the passes that they share, each group in the order of its numbers."""
+        """The `sets` grouped into branches, each sorted by number. Change sets that cover a common pass are in one branch."""
         groups: list[tuple[set[Link], list[Manifest]]] = []
         for manifest in self.sets:
             links, members = self.links_of(manifest), [manifest]
@@ -50,7 +50,12 @@ def new_token() -> str:
 
 
 def joined_chain(manifests: Sequence[Manifest]) -> tuple[Link, ...]:
-    """Return the chain of consecutive change sets, which are in the order of their numbers. It starts after any without one."""
+    """Return the `Manifest.chain` for a change set that replaces consecutive `manifests`, which are sorted by number.
+
+    A chain must be unbroken, so it starts after the last manifest that has none. Only the last `MAX_LINKS` links are kept.
+    """
     chained = takewhile(lambda each: each.chain, reversed(manifests))
-    tokens = dict(sorted(link for each in chained for link in each.chain))  # a known token follows the unknown one
+    tokens = dict(
+        sorted(link for each in chained for link in each.chain)
+    )  # a known token sorts last, and so replaces an empty one
     return tuple(Link(*each) for each in tokens.items())[-MAX_LINKS:]

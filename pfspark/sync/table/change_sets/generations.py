@@ -55,7 +55,7 @@ class Generation(BaseModel, frozen=True, serialize_by_alias=True, validate_by_na
 
 
 def full_copy_of(generation: Generation | None) -> str:
-    """Return the ID of the generation whose full copy this one builds on: its own, unless it extends another.
+    """Return the ID of the generation that has sent the full copy for this one: its own ID, unless it extends another.
 
     The ID is empty for the time before the folder's first reseed.
     """
@@ -68,7 +68,7 @@ def order_of(generation: Generation | None) -> tuple[int, int, str]:
 
 
 def latest(generations: Iterable[Generation | None]) -> Generation | None:
-    """Return the generation that replaces the others."""
+    """Return the newest of some generations, which replaces the others. None stands for the time before the first reseed."""
     return max(generations, key=order_of, default=None)
 
 
@@ -93,12 +93,12 @@ def next_generation(store: str, known: Generation | None, own: Generation | None
     """
     # Carry the older entries of `seen` over for sites that have missed several reseeds. A site that has written since needs none.
     active = {*map(store_of, applied)}
-    inherited = {writer: number for writer, number in (own.seen if own else {}).items() if store_of(writer) not in active}
+    carried_over = {writer: number for writer, number in (own.seen if own else {}).items() if store_of(writer) not in active}
     return Generation(
         id=secrets.token_hex(6),
         number=order_of(known)[0] + 1,
         micros=time.time_ns() // 1000,
         founder=new_writer(store),
-        seen={**inherited, **applied},
+        seen={**carried_over, **applied},
         last_drop=0 if known is None else known.number if known.is_dropped else known.last_drop,
     )

@@ -56,9 +56,8 @@ MAX_SETTLED_RANGES = 200
 class ChangeSet(NamedTuple):
     """A change set of which the store has at least one batch.
 
-    It `is_complete` if the store has all its batches. It `is_linked` if complete change sets also lead to it from the writer's
-    first, and it `is_ready` if they do from the number up to which the table has applied that writer's versions. One
-    beyond a fork is neither.
+    It `is_complete` if the store has all its batches. It `is_linked` if the writer's earlier change sets are all complete too. It
+    `is_ready` if none is missing between the table's cursor and it. A change set after a fork is neither linked nor ready.
     """
 
     manifest: Manifest
@@ -145,7 +144,7 @@ class Listing:
         return any(manifest in each.sets for each in self.all_forks)
 
     def is_whole(self, branch: Sequence[Manifest], *, after: int) -> bool:
-        """Return whether the change sets of a branch agree, and lead from the number `after` to its end without a gap."""
+        """Return whether a branch of a fork has fully arrived: its change sets agree, and cover all numbers from `after` on."""
         last = branch[-1]
         cursor = Relation.of([{"folder": self.folder.id, "writer": last.writer, "cursor": after}], change_sets.CURSORS)
         rows = self.lookup.evaluator.records(
@@ -154,12 +153,15 @@ class Listing:
         return any(row["is_reached"] and Manifest.model_validate_json(row["manifest"]).number == last.number for row in rows)
 
     def withdrawn_from(self, cursors: Mapping[str, int]) -> dict[str, int]:
-        """Return the writers whose withdrawn versions a table with these cursors may have, each with its last sound number."""
+        """Find the writers from whose withdrawn branch a table with these `cursors` may have applied versions.
+
+        Return the number at which each has forked, up to which its versions are valid. Of several forks, the earliest counts.
+        """
         linked = (each.manifest for each in self.sets if each.is_linked)
         return dict(sorted(((each.writer, above) for each in linked for above in _withdrawn_above(each, cursors)), reverse=True))
 
     def includes(self, manifest: Manifest) -> bool:
-        """Return whether a change set belongs to the `generation`, or to an earlier writer whose change sets that has kept."""
+        """Return whether a change set counts: it belongs to the `generation`, or to a writer that this generation inherits."""
         return manifest.generation == self.generation or bool(self.generation and manifest.writer in self.generation.inherits)
 
     @property
@@ -173,7 +175,8 @@ class Listing:
     def has_inherited_rows(self) -> bool:
         """Whether the store has all rows of the change sets that the `generation` inherits.
 
-        A site that has not heard of the generation can prune these in favor of its own versions, which the generation discards.
+        Having the change sets is not enough. A site that has not heard of the generation may have pruned rows from them because
+        its own versions superseded these. The generation discards that site's versions, so such rows are missing.
         """
         if (generation := self.generation) is None:
             return True
@@ -192,20 +195,21 @@ class Listing:
         return all(any(each.writer == writer and each.number >= cn for each in linked) for writer, cn in numbers.items())
 
     def has_all_applied(self, cursors: Mapping[str, int]) -> bool:
-        """Return whether the store has exactly the versions that a table with these cursors has applied, or their successors."""
+        """Return whether the store has all versions up to a table's `cursors` (or their successors), and none was withdrawn."""
         return self.has_all_versions(cursors) and not self.withdrawn_from(cursors)
 
     def still_arriving(self, numbers: Iterable[tuple[str, int]]) -> dict[str, int]:
-        """Return the highest of some `Manifest.superseded_by` numbers for each writer whose change sets can arrive at all.
+        """Return the highest number of each writer in some `Manifest.superseded_by` entries, if a table should wait for it.
 
-        An inherited change set can name earlier writers that were not inherited.
+        If the generation extends an earlier one, an inherited change set can name earlier writers that were not inherited. Their
+        change sets will never arrive, so these writers are left out.
         """
         highest = dict(sorted(numbers))
         if not ((generation := self.generation) and generation.full_copy is not None):
             return highest
         listed, founder = {each.manifest.writer for each in self.sets}, generations.store_of(generation.founder)
-        earlier = {each for each in highest if each in generation.seen or generations.store_of(each) == founder} - listed
-        return {writer: number for writer, number in highest.items() if writer not in earlier}
+        not_inherited = {each for each in highest if each in generation.seen or generations.store_of(each) == founder} - listed
+        return {writer: number for writer, number in highest.items() if writer not in not_inherited}
 
     @property
     def held_deletions(self) -> dict[str, tuple[str, HeldDeletions]]:
@@ -277,10 +281,10 @@ class Listing:
             raise UnresolvedError(f"The sites disagree about its columns: {error}.", _choose_this_table) from error
 
     def stores_with_lost_changes(self) -> set[str]:
-        """Return the stores of which this folder lacks some changes, all of them lost: no other store can supply any."""
+        """Return the stores whose changes are missing from this folder for good, because no other store can supply any."""
         lookup, replica = self.lookup, {"org": self.folder.org, "store": self.folder.store, "folder": self.folder.id}
-        state = lookup.state.restricted(Relation.of([replica], "org string, folder string"))
-        gaps = lookup.where(lookup.evaluator.run(store_state.gaps(state)), **replica)
+        replica_state = lookup.state.restricted(Relation.of([replica], "org string, folder string"))
+        gaps = lookup.where(lookup.evaluator.run(store_state.gaps(replica_state)), **replica)
         return lookup.values(lookup.evaluator.run(change_sets.stores_with_lost_changes(gaps.node)), "store")
 
 
@@ -290,9 +294,9 @@ def _withdrawn_above(manifest: Manifest, cursors: Mapping[str, int]) -> list[int
 
 
 def latest_announcement(manifests: Iterable[Manifest]) -> Manifest | None:
-    """Return the change set whose layout counts, or None if none has a layout.
+    """Return the change set whose layout a new copy gets, or None if none has a layout.
 
-    If several stores have announced one, all sites choose the same store, as the order of the writers' labels has it.
+    The newest generation wins, then the store whose writers' labels sort last, and then the latest commit. So all sites agree.
     """
     last = {each.writer: each for each in sorted(manifests, key=lambda each: each.number) if each.layout}
     return max(
@@ -333,10 +337,13 @@ def open_folders(lookup: Lookup, org: str, view: StoreView, paths: Mapping[str, 
 
 
 def _erase_within(view: StoreView, folder: str) -> timedelta | Literal[False] | None:
-    """Return the shortest limit of a folder and its parents. Sites that start at the same time each create a parent."""
-    path = view.path(view.folders[folder].parent)
+    """Return a folder's `Folder.erase_within`: the shortest time that is set on it or on its parent.
+
+    Sites that start at the same time each create a parent, so all folders with the parent's path count.
+    """
+    parent_path = view.path(view.folders[folder].parent)
     limited = (each for each, one in view.folders.items() if ERASE_WITHIN in one.properties)
-    values = [view.folders[each].properties[ERASE_WITHIN] for each in limited if each == folder or view.path(each) == path]
+    values = [view.folders[each].properties[ERASE_WITHIN] for each in limited if each == folder or view.path(each) == parent_path]
     limits = [timedelta(seconds=int(each)) for each in values if re.fullmatch("[0-9]{1,10}", each)]
     return min(limits) if limits else False if "none" in values else None
 
@@ -348,7 +355,7 @@ def list_change_sets(lookup: Lookup, position: Position) -> Listing:
 
 @dataclass(frozen=True)
 class Contents:
-    """The batches of some folders of one store, and by folder ID the position, a row per change set and the settled ranges."""
+    """The result of `read_contents`: the batches of some folders, and their positions, change sets and settled ranges by ID."""
 
     lookup: Lookup
     positions: Mapping[str, Position]
@@ -377,7 +384,7 @@ class Contents:
                 summaries[manifest.id] = summary
         sets.sort(key=lambda each: (each.manifest.commit.micros, each.manifest.number, each.manifest.id))
         forks = [Fork(writer, number, beyond) for (writer, number), beyond in sorted(forked.items())]
-        # If a restored site has withdrawn some changes, their numbers stand for others now, which the shortcuts may hide.
+        # A restored site can reuse change numbers, so settled ranges and summaries may hide what fills a gap. List without them.
         is_waiting = any(each.is_complete and not each.is_ready and each.manifest.follows(position.cursors) for each in sets)
         if is_waiting and (position.settled or position.summaries):
             return list_change_sets(self.lookup, Position(folder, position.cursors))
@@ -390,21 +397,21 @@ def read_contents(lookup: Lookup, positions: Sequence[Position]) -> Contents:
     """List the batches of some folders of one store, with the same few queries for any number of them."""
     org, store, evaluator = positions[0].folder.org, positions[0].folder.store, lookup.evaluator
     ids = [each.folder.id for each in positions]
-    scope = Relation.of(({"org": org, "folder": each} for each in ids), "org string, folder string")
-    state = lookup.state.restricted(scope).restricted(Relation.of([{"store": store}], "store string"))
+    folders = Relation.of(({"org": org, "folder": each} for each in ids), "org string, folder string")
+    replica_state = lookup.state.restricted(folders).restricted(Relation.of([{"store": store}], "store string"))
     # Find the ranges of change numbers that the store's active replicas have applied, and those whose content they hold.
-    readable = state_rules.own_rows(state.node("state"), replicas=items.open_to_readers(state.node("replicas")))
+    readable = state_rules.own_rows(replica_state.node("state"), replicas=items.open_to_readers(replica_state.node("replicas")))
     applied = state_rules.ranges_of(readable, entry=Entry.APPLIED)
-    held = evaluator.run_all({"content": store_state.readable_content(state), "applied": applied})
-    changes = _unsettled_changes(lookup, scope, positions)
+    ranges = evaluator.run_all({"content": store_state.readable_content(replica_state), "applied": applied})
+    changes = _unsettled_changes(lookup, folders, positions)
     # Local edits that are submitted, but have no change number yet, count too.
     edits = lookup.where(pending.edits(lookup, org, store=store, action=(Action.POST, *REVISION_ACTIONS)), folder=ids)
-    content, summaries = held["content"].node, _summaries(positions)
+    content, summaries = ranges["content"].node, _summaries(positions)
     found = evaluator.run_all(
         {
             "batches": _batches(changes.node, edits.node, content=content, summaries=summaries),
             "settled": change_sets.settled_ranges(
-                held["applied"].node, changes=changes.node, content=content, summaries=summaries
+                ranges["applied"].node, changes=changes.node, content=content, summaries=summaries
             ),
         }
     )
@@ -431,8 +438,8 @@ def _summaries(positions: Sequence[Position]) -> DataFrame | None:
     return Relation.of(rows, change_sets.SUMMARIES).node if rows else None
 
 
-def _unsettled_changes(lookup: Lookup, scope: Relation, positions: Sequence[Position]) -> Relation:
-    """Read the changes of the folders in `scope`, except for those that are settled or covered by a summary.
+def _unsettled_changes(lookup: Lookup, folders: Relation, positions: Sequence[Position]) -> Relation:
+    """Read the changes of the `folders`, except for those that are settled or covered by a summary.
 
     The largest of these ranges become a filter of the scan, and a join removes the rest. All must be left out, because a post
     that is read without its deletion would look like an existing batch.
@@ -452,7 +459,7 @@ def _unsettled_changes(lookup: Lookup, scope: Relation, positions: Sequence[Posi
         return ~any_of([is_within(*each) for each in skipped])
 
     changes = lookup.state.relation("changes")
-    found = lookup.evaluator.matching(changes.where(is_unsettled) if skipped else changes, scope).fetched()
+    found = lookup.evaluator.matching(changes.where(is_unsettled) if skipped else changes, folders).fetched()
     if others:
         rows = (dict(zip(("folder", "origin", "cn_min", "cn_max"), each, strict=True)) for each in others)
         remaining = Relation.of(rows, "folder string, origin string, cn_min bigint, cn_max bigint")
@@ -470,7 +477,7 @@ def _outside(changes: DataFrame, *, ranges: DataFrame) -> DataFrame:
 def _batches(changes: DataFrame, edits: DataFrame, *, content: DataFrame, summaries: DataFrame | None) -> DataFrame:
     """Return a row for each batch that the store has, given its `changes` and the local `edits` that are still pending.
 
-    `content` has the ranges of change numbers whose content the store holds. This is one rule, because each takes a query.
+    `content` has the ranges of change numbers whose content the store holds. The steps are one rule to save queries.
     """
     # Each batch is an item: take the winning version of each item, apply the pending edits, and keep the batches.
     versions = items.versions(items.held_versions(changes, applied=content))

@@ -24,7 +24,7 @@ from pfspark.sync.table.rows.bounds import Bounds
 
 
 class Link(NamedTuple):
-    """The `number` of one pass's change set, and a random `token` that a restored writer cannot use again. It may be unknown."""
+    """One pass in a writer's history: its change set's `number`, and a random `token` (empty if unknown) that reveals a fork."""
 
     number: int
     token: str
@@ -148,7 +148,7 @@ class Manifest(BaseModel, frozen=True):
 
     @property
     def keeper(self) -> str:
-        """The store that rewrites it when that is due. Others first wait for that store, so that the work is done once."""
+        """The store that is responsible for compacting this change set. Others first wait for it, so the work is done once."""
         return self.rewritten_by or self.store
 
     @property
@@ -158,12 +158,12 @@ class Manifest(BaseModel, frozen=True):
 
     @property
     def may_have_updates(self) -> bool:
-        """Whether it `has_updates` or, if that is unknown, has had enough versions for one."""
-        return self.versions > 1 or self.superseded_by is not None if self.has_updates is None else self.has_updates
+        """Whether it may update rows of a table without a key. If `has_updates` is unknown, any two versions may be an update."""
+        return self.has_updates if self.has_updates is not None else (self.versions > 1 or self.superseded_by is not None)
 
     @property
     def token(self) -> str:
-        """The token of the pass with which it ends, or nothing if it has no chain."""
+        """The `Link.token` of the last pass that this change set covers, or an empty string if it has no chain."""
         return self.chain[-1].token if self.chain else ""
 
     @cached_property

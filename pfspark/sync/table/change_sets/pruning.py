@@ -1,7 +1,7 @@
 """Find the batches that have the values of superseded versions, and rewrite only these.
 
-This reads only the folder, so it also works for a table that this site does not replicate. Deletion marks and conflicts stay,
-because no version dominates them.
+This reads only the folder, so it also works for a table that this site does not replicate. A version is *dominated* if a later
+one was made with knowledge of it. The last deletion of a key and the losers of conflicts are not, so they stay.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ _IDENTITY = "key string, origin string, cn bigint"
 
 @dataclass(frozen=True)
 class Span:
-    """A range of one writer's numbers, whose change sets are only rewritten together. Usually it has one.
+    """Overlapping change sets of one writer, which are only rewritten together. Usually there is just one.
 
     Attributes:
         sets: The complete change sets, which overlap, in the order of their numbers.
@@ -49,11 +49,11 @@ class Span:
 
     @property
     def is_redundant(self) -> bool:
-        """Whether it has some versions more than once."""
+        """Whether the span stores some versions more than once, because it has several change sets."""
         return len(self.sets) > 1 or bool(self.remnants)
 
     def is_kept_by(self, store: str) -> bool:
-        """Return whether a store should rewrite it at once. A remnant may be a rewrite that is still arriving."""
+        """Return whether `store` is responsible for rewriting the span now. A remnant may be a rewrite that is still arriving."""
         return self.last.keeper == store and not self.remnants
 
 
@@ -78,7 +78,7 @@ class Survey:
 
 
 def survey(listing: Listing, manifests: Sequence[Manifest]) -> Survey:
-    """Find the versions of some complete change sets that others of them dominate. This decodes only their keys."""
+    """Find the superseded versions in some complete change sets, and the spans to rewrite for them. Only keys are decoded."""
     listing, by_set = listing.with_all_batches(), defaultdict[str, dict[str, int]](dict)
     evaluator, manifests = listing.lookup.evaluator, [each for each in manifests if not listing.is_forked(each)]
     for row in listed(evaluator, listing.batches_of(manifests).select(struct("id string, hash string, versions bigint")), "hash"):
@@ -98,9 +98,10 @@ def survey(listing: Listing, manifests: Sequence[Manifest]) -> Survey:
 
 
 def _dominated(listing: Listing, manifests: Sequence[Manifest], by_set: Mapping[str, Mapping[str, int]]) -> Relation:
-    """Materialize the dominated versions of some change sets.
+    """Return the dominated versions of some change sets, materialized. `by_set` is `Survey.batches`.
 
-    A change set has one version of a key, so of the largest one only those count whose key another has too.
+    A change set has at most one version of a key. So a version in the largest change set matters only if its key also occurs in a
+    smaller one, and the others are filtered out early.
     """
     evaluator = listing.lookup.evaluator
     only_inserts = all(not each.key and each.removed == () for each in manifests)
@@ -118,6 +119,7 @@ def _dominated(listing: Listing, manifests: Sequence[Manifest], by_set: Mapping[
 
 @rule("batch string, has_values boolean")
 def _by_batch(versions: DataFrame) -> DataFrame:
+    """Return for each batch whether any of these `versions` in it has values, that is, is not a deletion."""
     return versions.groupBy("batch").agg(F.bool_or(F.col("hash").isNotNull()).alias("has_values"))
 
 
@@ -138,7 +140,7 @@ def _spans(listing: Listing, manifests: Sequence[Manifest]) -> Iterator[Span]:
 
 
 def prune(store: Store, found: Survey, spans: Sequence[Span]) -> None:
-    """Rewrite some of a survey's spans without their dominated versions. Each commit leaves a valid folder."""
+    """Rewrite `spans` without their dominated versions, in one commit for each run of spans that can be merged."""
     runs: list[list[Span]] = []
     for span in spans:
         if runs and _can_merge(runs[-1][-1], span):
@@ -152,7 +154,7 @@ def prune(store: Store, found: Survey, spans: Sequence[Span]) -> None:
 def _can_merge(first: Span, second: Span) -> bool:
     """Return whether two spans can become one change set, which saves a commit, and still keep their unaffected batches.
 
-    A large one stays apart, because a site that has applied only the first would have to read both.
+    A large span is never merged, because a site that has applied only the first span would have to read both.
     """
     is_plain = not any(each.is_redundant or is_bulk(each.last.versions) for each in (first, second))
     follows = (first.last.writer, first.last.number) == (second.last.writer, second.last.previous)
@@ -160,7 +162,7 @@ def _can_merge(first: Span, second: Span) -> bool:
 
 
 def _rewrite(store: Store, found: Survey, run: Sequence[Span]) -> None:
-    """Replace the change sets of consecutive spans with one, which has the same bodies for their unaffected batches."""
+    """Replace the change sets of consecutive spans with one that lacks the dominated versions. Unaffected bodies are reused."""
     listing, evaluator = found.listing, found.listing.lookup.evaluator
     sets = [each for span in run for each in span.sets]
     schema = listing.schema(sets)
@@ -178,9 +180,10 @@ def _rewrite(store: Store, found: Survey, run: Sequence[Span]) -> None:
 
 
 def _reusable(found: Survey, span: Span, schema: StructType) -> dict[str, int]:
-    """Return the batches of a span that stay as they are, each with its number of versions.
+    """Return the bodies of a span that need no rewriting, by hash, each with its number of versions.
 
-    Only a body that all its change sets have is sure to share no version with another body.
+    Such a body has the wanted `schema` and no dominated values. It must also be in every change set of the span, because it could
+    otherwise share versions with a body that is rewritten.
     """
     if any(each.table_schema != schema for each in span.sets):
         return {}

@@ -23,11 +23,11 @@ from pfspark.sync.table.change_sets.manifests import Manifest
 MAX_APPROVALS = 100
 """The number of approvals that a rewritten change set keeps. A site that is further behind may hold earlier deletions again."""
 MAX_ALTERED_PARTS = 500
-"""A copy without records takes any further former part of a layout for one that its own users have set."""
+"""The most `altered_parts` that a manifest keeps. A copy without records takes any others for settings of its own users."""
 
 
 def altered_parts(manifests: Sequence[Manifest]) -> set[tuple[str, str]]:
-    """Return the `Layout.digests` that some of the layouts which these change sets have announced had, but not all."""
+    """Return the layout parts that were added, changed or dropped in the course of some change sets, as (part, digest) pairs."""
     announced = [{*each.layout.digests().items()} for each in manifests if each.layout] or [set()]
     return (set.union(*announced) - set.intersection(*announced)).union(*(each.altered_parts for each in manifests))
 
@@ -35,7 +35,7 @@ def altered_parts(manifests: Sequence[Manifest]) -> set[tuple[str, str]]:
 def rewritten_manifest(
     listing: Listing, manifests: Sequence[Manifest], versions: int, superseded_by: Mapping[str, int]
 ) -> Manifest:
-    """Describe the change set with a number of `versions` that replaces consecutive ones of a writer, in the order of numbers.
+    """Return the manifest of a change set with this many `versions` that replaces a writer's consecutive, sorted `manifests`.
 
     It has the last manifest's fields, except for those that must describe all. `superseded_by` has, for each writer, the number
     up to which its versions were considered in leaving out dominated ones.

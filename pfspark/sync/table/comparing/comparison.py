@@ -75,9 +75,8 @@ def compare(table: TableView, decisions: Decisions, *, by_key: bool) -> Comparis
     [found] = evaluator.collect(evaluator.run_few(counts)).to_pylist()
     checksum = Checksum(rows=found["rows"], hashes=int(found["hashes"]))
     has_same_rows = checksum == Checksum(rows=totals.written, hashes=totals.added_hashes) and not found["removed"]
-    return Comparison(
-        checksum, has_same_rows and columns.are_equivalent(table.schema, decisions.subject.schema), found["removed"]
-    )
+    is_equal = has_same_rows and columns.are_equivalent(table.schema, decisions.subject.schema)
+    return Comparison(checksum, is_equal, found["removed"])
 
 
 def written_rows(decisions: Decisions) -> DataFrame:

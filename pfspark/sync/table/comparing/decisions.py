@@ -80,7 +80,7 @@ class Decisions:
 
     @property
     def untouched_waiting_rows(self) -> int:
-        """The number of `untouched_rows` that still have an unsent or unwritten change. It is 0 if the pass revisits those."""
+        """The number of `untouched_rows` with an unsent or unwritten change. It is 0 if the scope includes the waiting keys."""
         # `waiting_rows` counts all such rows before the pass, and `waited_rows` those for which it has made a decision.
         return 0 if self.inputs.scope.has_waiting_keys else self.subject.tally.waiting_rows - self.totals.waited_rows
 
@@ -133,7 +133,7 @@ def decide(subject: Subject, inputs: Inputs, mode: Mode) -> Decisions:
     """Decide what to send, write and record for each key of the `inputs`, as far as the `mode` allows."""
     evaluator, mode = subject.evaluator, replace(mode, shape=_shape(inputs))
     # Any shape other than GENERAL means that there are no records, and that only one side has rows.
-    is_first_copy = mode.shape is not Shape.GENERAL and not subject.tally.keys  # the records can be derived from only one
+    is_first_copy = mode.shape is not Shape.GENERAL and not subject.tally.keys  # only the first one can replace records
     if is_first_copy and (alike := _decide_alike(subject, inputs, mode)):
         return alike
     decided = _decision_graph(inputs, mode)

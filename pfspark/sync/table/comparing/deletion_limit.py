@@ -43,7 +43,7 @@ class Limit(NamedTuple):
     Attributes:
         rows: The option `max_delete`.
         rebuild: The unsent rebuild or overwrite of the table, if any. `receives_rebuild` is whether it applies another site's.
-        rows_before_hold: That of the last pass, which shows the earlier holds.
+        rows_before_hold: For each direction that an earlier pass has held, the table's number of rows when that hold began.
         path: The path of the folder, under which held deletions are listed.
         damage: Any loss of the table's rows, which is never sent without an approval.
     """
@@ -56,13 +56,13 @@ class Limit(NamedTuple):
     damage: Damage | None
 
     def cause(self, direction: Wait, deletions: int, loss: Loss) -> str | None:
-        """Return a clause that says why some `deletions` with a `loss` need an approval, or None if they need none."""
+        """Return why this many `deletions`, which cause the net `loss`, need an approval, or None if they need none."""
         if direction is Wait.SEND and self.damage and deletions:
             return "rows have left the table although no statement has deleted them, as after the repair of a lost file"
         if not loss.exceeds(self.rows):
             return None
         where = "at the other sites" if direction is Wait.SEND else "here"
-        # `max` keeps the rows before the loss from being fewer than the lost ones.
+        # `loss` is (lost rows, rows before). `max` avoids a message such as "12 of 10 rows".
         return f"the limit is {self.rows:,}, and they would delete {loss.rows:,} of {counted(max(loss), 'row')} {where}"
 
 
@@ -76,7 +76,7 @@ class Hold(NamedTuple):
 
 @dataclass(frozen=True)
 class Held:
-    """What the limit has done.
+    """The deletions that a pass holds back, and what follows from that for the rest of the pass.
 
     Attributes:
         by_direction: The directions in which it holds deletions back.
@@ -156,7 +156,7 @@ def _limit_each_deletion(decisions: Decisions, limit: Limit, held: Held, directi
 
 
 def _limit_overwrite(decisions: Decisions, limit: Limit, overwrite: UnsentRebuild, holds: Holds) -> tuple[Decisions, Held] | None:
-    """Send, undo or hold an overwrite as a whole. Return None if the limit does not concern it."""
+    """Apply the limit to an unsent overwrite, which is sent, undone or held as a whole. Return None if it needs no verdict."""
     earlier = holds.current.get(Wait.SEND)
     # The edits of other sites can bring all rows back. A rejection must still discard those that the overwrite has written.
     has_all_rows_again = earlier is not None and not decisions.totals.deleted_rows
@@ -173,13 +173,14 @@ def _limit_overwrite(decisions: Decisions, limit: Limit, overwrite: UnsentRebuil
 def _find_excess(
     decisions: Decisions, limit: Limit, direction: Wait, holds: Holds, overwrite: UnsentRebuild | None = None
 ) -> _Excess | None:
-    """Return the deletions of a direction if they exceed the limit or were held before. Only then are they read."""
+    """Return the deletions of a direction that need a verdict, because of the limit, damage or an earlier hold, or else None."""
     evaluator, earlier = decisions.evaluator, holds.current.get(direction)
     count = decisions.totals.deleted_rows if direction is Wait.SEND else decisions.totals.received_deletions
     loss = _loss(decisions, limit, direction, count, earlier)
     # Enough rows have come back to make the loss smaller than what was held, and no verdict (`holds.request`) is pending.
     is_filled_again = earlier is not None and loss.rows < earlier.count and not holds.request
-    if not (limit.cause(direction, count, loss) or (count and earlier and not is_filled_again)):
+    stays_held = count and earlier and not is_filled_again
+    if not (limit.cause(direction, count, loss) or stays_held):  # the totals suffice, so no deletion is read
         return None
     decisions = decisions.materialized()
     if direction is Wait.SEND:
@@ -198,14 +199,14 @@ def _find_excess(
     )
     reviewed = evaluator.run(holds.review(deletions))
     [totals] = evaluator.collect(_totals(reviewed.node)).to_pylist()
-    # The new rows make up for the `paired` deletions too.
+    # Check again without the exempt deletions. The `paired` ones still count, because `_loss` subtracts their new rows.
     loss = _loss(decisions, limit, direction, totals["limited"] + paired.estimated_rows, earlier)
     cause = limit.cause(direction, totals["limited"], loss) or (STILL_HELD if totals["were_held"] else None)
     return _Excess(decisions, reviewed, Hold(reviewed.estimated_rows, cause, loss.before)) if cause else None
 
 
 def _exempt_from_sending(decisions: Decisions, damage: Damage | None) -> Relation:
-    """Return the keys whose deletion needs no verdict: those of users since some `damage`, and those that were sent before."""
+    """Return the keys whose deletion needs no verdict: users made it after the `damage`, or it was withdrawn and is resent."""
     exempt = deleted_since(damage, decisions) if damage else NO_KEYS
     if decisions.mode.situation.is_recovery:
         return exempt.union(decisions.evaluator.run(row_recovery.repeated_deletions(decisions.inputs.records.node)))
@@ -213,7 +214,10 @@ def _exempt_from_sending(decisions: Decisions, damage: Damage | None) -> Relatio
 
 
 def _replaced_by_equal_rows(decisions: Decisions) -> Relation:
-    """Return the deleted keys whose rows another site has brought back. Without a key, a rejection would double these."""
+    """In a table without a key, return the generated keys of the rows that another site has deleted and inserted again.
+
+    These deletions are never held, because rejecting one would leave the row twice.
+    """
     if decisions.subject.key or not decisions.totals.written:
         return NO_KEYS
     return decisions.evaluator.run(row_checks.replaced_by_equal_rows(decisions.rows.node))
@@ -245,7 +249,7 @@ def _undo_overwrite(decisions: Decisions, overwrite: UnsentRebuild, deletions: R
 
 
 def _overwrite_held(hold: Hold, entries: Relation) -> Held:
-    """Return the result of the limit for an overwrite that waits as a whole, and is listed with these `entries`."""
+    """Return the `Held` for an overwrite that is held as a whole. `entries` are its rows in the list of held deletions."""
     return Held({Wait.SEND: hold}, entries.select(struct(HELD)), withholds_rows=True)
 
 
@@ -271,7 +275,7 @@ def _loss(decisions: Decisions, limit: Limit, direction: Wait, deletions: int, e
     """Return by how many rows these deletions shrink the other sites' tables (SEND) or this one (WRITE), and the size before.
 
     New rows make up for deleted ones in a rebuild, and in a table without a key, where an update is a deletion and an insertion.
-    Those of another site's rebuild do not make up for the deletions of an `earlier` hold, whose rows only this site still has.
+    The new rows of a received rebuild do not make up for the deletions of an `earlier` hold, whose rows only this site still has.
     While deletions are held, the size is the one at which the hold began.
     """
     totals = decisions.totals

@@ -23,13 +23,17 @@ from pfspark.sync.table.planning.plan import Plan
 
 
 def may_have_updated(observed: Observation, *, has_new_rows: bool) -> bool:
-    """Return whether the table's unsent deletions may be parts of updates. An earlier pass may have sent the other parts."""
+    """Return whether the unsent deletions of a table without a key may be halves of updates.
+
+    They may if there are new rows too, unless all commits are known to be plain appends and DELETEs. They also may if edits are
+    waiting, because an earlier pass may have sent the inserted halves.
+    """
     are_plain = all(each.only_adds_rows or each.operation == "DELETE" for each in observed.user_commits)
     return (has_new_rows and not (are_plain and observed.shows_all_edits)) or bool(observed.tally.waiting.get(Wait.SEND))
 
 
 def review_updates(plan: Plan, decisions: Decisions, holds: Holds) -> Review | None:
-    """Return None if the incoming changes double no row, or that is approved."""
+    """Hold the incoming changes if they would double rows that two sites have updated. Return None if they may be written."""
     observed, totals, incoming = plan.observed, decisions.totals, {each.id for each in plan.incoming}
     if not (totals.deleted_twice and totals.written):
         return None

@@ -46,7 +46,7 @@ class FeedSummary:
         )
 
     def matches_files(self, evaluator: Evaluator, table: TableView, changes: FileChanges | None) -> bool | None:
-        """Return whether the commits' `changes` of files amount to the listed rows, or None if these files cannot be read.
+        """Return whether the feed has the same net checksum as the added and removed files, or None if the files cannot tell.
 
         A deletion vector removes rows without changing their file, and only Delta can read it.
         """

@@ -81,23 +81,27 @@ def read_inputs(plan: Plan, scope: Scope) -> Inputs:
     scope, packed, removed = _with_rows_without_key(plan, scope, settings)
     versions, keys = reader.versions(), ALL_KEYS
     # Whether the table's history, or its own change sets, show that it has had versions which the records lack.
-    has_proof = plan.unrecorded_write is not None or any(each.writer == plan.writer.label for each in plan.incoming)
-    narrows = observed.tally.keys > 0 and not scope.is_full
-    versions = materialized(evaluator, versions.node, reader.count) if narrows or has_proof else reusable(evaluator, versions)
-    if narrows:
+    has_unrecorded_versions = plan.unrecorded_write is not None or any(each.writer == plan.writer.label for each in plan.incoming)
+    reads_some_records = observed.tally.keys > 0 and not scope.is_full
+    versions = (
+        materialized(evaluator, versions.node, reader.count)
+        if reads_some_records or has_unrecorded_versions
+        else reusable(evaluator, versions)
+    )
+    if reads_some_records:
         keys = _key_filter(plan, scope.changed, versions, removed)
         wanted = scope.changed.estimated_rows + versions.estimated_rows
         known, state = observed.records.look_up(observed.state, keys, wanted, observed.listing.complete)
         records = observed.records.current(known, scope.changed, versions)
-        if (unsent := _with_unsent_edits(plan, scope, records)) is None:
+        if (extended_scope := _with_unsent_edits(plan, scope, records)) is None:
             return read_inputs(plan, ALL_ROWS)
-        scope = unsent
+        scope = extended_scope
     else:
         known, state = observed.records.look_up(observed.state, keys, observed.tally.keys, observed.listing.complete)
         records = evaluator.run_or_plan(row_decisions.current_records(known.node))
     records = recovery.without_withdrawn(plan, records, versions)
     synchronized = recovery.rows_after_unrecorded_pass(plan, versions, records)
-    if has_proof:
+    if has_unrecorded_versions:
         records = recovery.with_proven_versions(plan, records, versions, synchronized, settings)
     if table and plan.columns.key and not (scope.is_full or scope.changed.is_empty):
         packed = table.look_up(evaluator, plan.columns.key, scope.changed, keys)
@@ -141,11 +145,8 @@ def _with_rows_without_key(
         if counted := unless_unreadable(table, lambda: recount(plan, table, appended, removed)):
             return replace(scope, changed=counted.changed), counted.packed, counted.bounds
     elif packed := unless_unreadable(table, lambda: pack_appended(evaluator, table, appended, plan.new_keys)):
-        return (
-            replace(scope, changed=evaluator.run(row_instances.as_insertions(packed.hashes(), settings=settings.node))),
-            packed,
-            (),
-        )
+        insertions = evaluator.run(row_instances.as_insertions(packed.hashes(), settings=settings.node))
+        return replace(scope, changed=insertions), packed, ()
     return Scope(scope.changed, is_full=True), None, None
 
 
@@ -159,10 +160,10 @@ def _key_filter(plan: Plan, changed: Relation, versions: Relation, removed: Sequ
     if not is_bulk(observed.tally.keys) or (changed.is_empty and versions.is_empty):
         return ALL_KEYS
     keys = key_filter(observed.lookup.evaluator, plan.columns.schema, plan.columns.key, changed, versions)
-    of_writers = [removed, *(each.removed for each in plan.incoming if each.versions)]
-    if any(each is None for each in of_writers):
+    removed_bounds = [removed, *(each.removed for each in plan.incoming if each.versions)]
+    if any(each is None for each in removed_bounds):
         return keys
-    return keys.within([bounds for each in of_writers for bounds in each or ()], plan.columns.schema)
+    return keys.within([bounds for each in removed_bounds for bounds in each or ()], plan.columns.schema)
 
 
 def _with_unsent_edits(plan: Plan, scope: Scope, records: Relation) -> Scope | None:
@@ -198,10 +199,11 @@ def _settings(plan: Plan) -> Relation:
 
 
 def _takes_equal_rows_for_new(plan: Plan) -> bool:
-    """Return whether a row that equals one whose deletion was not sent is a new row, in a table without a key.
+    """In a table without a key, return whether a row counts as new although it equals one whose deletion was not sent.
 
-    It is if the options leave out deletions: the other sites keep the former row, and must get the new one too. Otherwise it
-    takes the place of the former row. That ends a hold, and lets an overwrite or a RESTORE bring a row back without doubling it.
+    It does in a routine pass whose options leave out deletions: the other sites keep the former row, and must get the new one
+    too. Otherwise, and always during a hold or after an overwrite or a RESTORE, it takes the former row's place, so that a row
+    which comes back is not doubled.
     """
     observed, table, state = plan.observed, plan.observed.table, plan.observed.state
     if not (table and state and plan.situation is Situation.ROUTINE and observed.shows_all_edits):
@@ -212,9 +214,10 @@ def _takes_equal_rows_for_new(plan: Plan) -> bool:
 
 
 def _candidates(plan: Plan, synchronized: Relation | None) -> Candidates:
-    """Return the instances for which the rows of a table without a key are taken.
+    """Return which known keys the rows of a table without a key may get, when they are matched by their hashes.
 
-    A row that a RESTORE brings back gets its former key. It then equals that of a site which has rejected its deletion.
+    After a RESTORE, these include the keys of deleted rows. A restored row then has the same key here as at a site that has
+    rejected its deletion.
     """
     if _may_have_unrecorded_rows(plan, synchronized):
         return Candidates.ALL

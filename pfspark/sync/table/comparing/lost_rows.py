@@ -32,10 +32,10 @@ class Damage(NamedTuple):
 
 
 def find_damage(plan: Plan, totals: Totals) -> Damage | None:
-    """Return the damage of a table whose decisions have these totals, or None if it has none.
+    """Return the `Damage` if the table has lost rows that no user has deleted, in this pass or an earlier one, or else None.
 
-    Rows are lost after a repair, and if more have gone than the commits have removed. An OPTIMIZE that ignores missing files
-    does that.
+    Rows count as lost after an `FSCK REPAIR TABLE`, and if the pass finds more deletions than the commits report, as after an
+    OPTIMIZE that ignores missing files.
     """
     observed = plan.observed
     if repairs := [each.commit.version for each in observed.user_commits if each.is_repair]:
@@ -54,7 +54,11 @@ def _removed_at_most(observed: Observation) -> int | None:
 
 
 def deleted_since(damage: Damage, decisions: Decisions) -> Relation:
-    """Return the keys that users have certainly deleted after the damage. The decisions must be materialized."""
+    """Return the keys that users have certainly deleted after the damage. The decisions must be materialized.
+
+    After damage that an earlier pass has found, these are all new deletions. After a new repair, they are the deleted rows that
+    the repaired version still had. Otherwise no deletion is certain.
+    """
     table, key, evaluator = decisions.subject.table, decisions.subject.key, decisions.evaluator
     deleted = row_checks.new_deletions(decisions.rows.node)
     if not damage.is_new:

@@ -36,7 +36,7 @@ def _is_too_large() -> Column:
 
 @contextmanager
 def checking_sizes(posts: DataFrame) -> Iterator[DataFrame]:
-    """Yield the posts of a change set for their submission, and raise OversizedRowError if a body turns out too large."""
+    """Yield the `posts` of a change set with a size check. Submitting them in the block raises OversizedRowError if it fails."""
     try:
         with suppress_error_logs():
             yield posts.withColumn("body", F.when(_is_too_large(), F.raise_error(_TOO_LARGE)).otherwise(F.col("body")))

@@ -20,7 +20,7 @@ from pfspark.sync.table.state.parts import UnsentRebuild
 def written_by(overwrite: UnsentRebuild, decisions: Decisions) -> Relation | None:
     """Return the keys whose unsent rows an overwrite has written, or None if the versions that show this cannot be read.
 
-    A row that it has only copied from an earlier, unsent edit does not count.
+    These are the unsent rows, except for those that the users' other edits before or after the overwrite have added.
     """
     table, evaluator = decisions.subject.table, decisions.evaluator
     assert table is not None
@@ -44,9 +44,10 @@ def written_by(overwrite: UnsentRebuild, decisions: Decisions) -> Relation | Non
 
 
 def _spans_of_edits(overwrite: UnsentRebuild, table: TableView) -> list[tuple[int | None, int]] | None:
-    """Return the versions before and after each series of unsent edits that are no overwrites.
+    """Return the table versions (before, after) around each run of ordinary edits that surround an unsent overwrite.
 
-    None stands for the recorded rows, which precede the first series. The result is None if the log lacks the overwrite.
+    For the edits before the overwrite, `before` is None, which stands for the rows in the records. Return None if the log no
+    longer has the overwrite.
     """
     first = overwrite.first_version or overwrite.version or 0
     commits = table.with_history_from(first).history.after(first - 1)[::-1]

@@ -1,7 +1,5 @@
 """Count the rows of a table without a key again, but only those that equal one which users have removed.
 
-Equal rows have equal values, so a count within the bounds of the removed rows is exact.
-
 Such a table can have equal rows, so the sync gives each row a generated key, and the records remember the hash of each key's row.
 The feed does not say which of several equal rows was removed, so all of them are read again.
 """
@@ -62,6 +60,5 @@ def recount(plan: Plan, table: TableView, inserted: Relation, removed: Relation)
     )
     known = observed.records.of_state(observed.state, within=bounds)
     equal = evaluator.matching(known.select(struct("key string, hash bigint")), hashes)
-    return Recount(
-        bounds, packed, materialized(evaluator, row_instances.as_recounted(packed.hashes(), records=equal.node), count)
-    )
+    changed = materialized(evaluator, row_instances.as_recounted(packed.hashes(), records=equal.node), count)
+    return Recount(bounds, packed, changed)

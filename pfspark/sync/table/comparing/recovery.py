@@ -31,11 +31,11 @@ MAX_COMPARED_SPANS = 8
 
 
 def without_withdrawn(plan: Plan, records: Relation, versions: Relation) -> Relation:
-    """Return the records without the versions that a restored site may have withdrawn."""
+    """Return the records without the versions that may be from the withdrawn branch of a fork, so that they are compared anew."""
     observed = plan.observed
     if not (observed.state and (numbers := observed.listing.withdrawn_from(observed.cursors))):
         return records
-    # A reset or a refill gives the table another writer.
+    # The table's own writers. It can have several, because a reset or a refill gives it a new one.
     own = {observed.state.folder.writer, *(each.writer for each in observed.listing.complete if each.source == observed.source)}
     ranges = ({"origin": each, "above": above, "is_own": each in own} for each, above in numbers.items())
     withdrawn, has_key = Relation.of(ranges, row_recovery.WITHDRAWN).node, bool(plan.columns.key)
@@ -47,8 +47,8 @@ def without_withdrawn(plan: Plan, records: Relation, versions: Relation) -> Rela
 def rows_after_unrecorded_pass(plan: Plan, versions: Relation, records: Relation) -> Relation | None:
     """Return the key and the hash of each row that the table had after the last pass that is missing from the records.
 
-    These rows show which replicated versions the table has already had. If that version of the table can no longer be read, the
-    note of its commit tells them. Return None if there is no such pass, or nothing tells.
+    These rows show which replicated versions the table has already had. If that version of the table can no longer be read, they
+    are derived from the cursors in its commit's note. Return None if there is no such pass, or if neither way works.
     """
     table, evaluator, version = plan.observed.table, plan.observed.lookup.evaluator, _version_after_unrecorded_pass(plan)
     if table is None or version is None:
@@ -106,15 +106,15 @@ def with_proven_versions(
 
 
 def _with_insertions(plan: Plan, versions: Relation) -> DataFrame:
-    """Return the versions together with any insertions that were pruned from those of a table without a key."""
+    """Return the `versions`. For a table without a key, add the pruned insertions that their deletions imply."""
     lacks_insertions = not plan.columns.key and any(each.superseded_by is not None for each in plan.incoming)
     return row_instances.with_implied_insertions(versions.node) if lacks_insertions else versions.node
 
 
 def with_unedited_rows(plan: Plan, records: Relation, versions: Relation, rows: Relation) -> Relation:
-    """Make the records of a recovering table agree with those of its `rows` that users have certainly not edited.
+    """In a recovery, record as synchronized those `rows` that no unsent commit has edited, so that they are not sent as edits.
 
-    A table without a key needs none of this, because the deletion of a row still tells its hash.
+    The records are unchanged if the history cannot tell. A table without a key needs no help: its deletions name the row's hash.
     """
     observed = plan.observed
     if not (observed.table and plan.columns.key and plan.situation.is_recovery) or versions.is_empty:
@@ -128,7 +128,7 @@ def with_unedited_rows(plan: Plan, records: Relation, versions: Relation, rows: 
 
 
 def _edited_keys(plan: Plan, unsent: UnsentCommits) -> Relation | None:
-    """Return the keys that some commits have changed, from the feed or else from the versions around them, or None."""
+    """Return the keys that the `unsent` commits have changed, from the feed or by comparing versions, or None if both fail."""
     evaluator, key, (table, commits) = plan.observed.lookup.evaluator, plan.columns.key, unsent
     consequence = f"Taking every differing row of {table.name.shown} for an edit, because its history cannot be read"
     if not commits:
@@ -149,7 +149,6 @@ def _edited_keys(plan: Plan, unsent: UnsentCommits) -> Relation | None:
 
 
 def _rows_at(table: TableView, key: Sequence[str], version: int) -> DataFrame:
-    """Return a graph node with the `ROWS` of a version of a table. It has none before its first."""
-    return (
-        Relation.empty(struct(ROWS)) if version < 0 else lazy(table.hashed_rows(key, version), ROWS, table.estimated_rows)
-    ).node
+    """Return a graph node with the key and the hash of each row in a table version. A negative version has no rows."""
+    rows = Relation.empty(struct(ROWS)) if version < 0 else lazy(table.hashed_rows(key, version), ROWS, table.estimated_rows)
+    return rows.node

@@ -63,9 +63,8 @@ class Replacement:
     @property
     def partitioned_table(self) -> TableView:
         """The table with the partitioning that it gets."""
-        return replace(
-            self.table, detail=self.table.detail.model_copy(update={"partition_columns": [*self.wanted.partition_columns]})
-        )
+        detail = self.table.detail.model_copy(update={"partition_columns": [*self.wanted.partition_columns]})
+        return replace(self.table, detail=detail)
 
 
 def plan_replacement(observed: Observation, decisions: Decisions) -> Replacement:
@@ -140,7 +139,7 @@ def _is_redefined(observed: Observation, table: TableView) -> bool:
 
 
 def review_replacement(observed: Observation, decisions: Decisions, replacement: Replacement, holds: Holds) -> Review | None:
-    """Return None if the table may be replaced, because that discards no change that only this site has, or all are approved."""
+    """Hold a replacement that would discard changes which only this site has. Return None if the table may be replaced."""
     return review(observed, Write.REPLACEMENT, *_held_entries(observed, decisions, replacement), holds)
 
 
@@ -183,7 +182,7 @@ def _replacing_store(observed: Observation) -> str:
 
 
 def _is_merged_copy(observed: Observation) -> bool:
-    """Return whether the table is only a copy from a superseded folder, whose writers have all sent rows to this one."""
+    """Return whether the table is an unedited copy from a superseded folder, all of whose senders now write to this folder."""
     copied = observed.attempt.unedited_copy
     return (
         copied is not None and is_unedited_copy(observed) and copied.stores <= {each.store for each in observed.listing.complete}
@@ -216,20 +215,21 @@ def _lost_rows(observed: Observation, decisions: Decisions, table: TableView, he
 
 
 def _seen_by_source(state: State | None, generation: Generation | None, store: str) -> Mapping[str, int]:
-    """Return the number up to which the source has had the versions of each writer that this table's `state` knows."""
+    """Return, by writer, the number up to which the replacing table had seen the row versions. Later ones would be lost.
+
+    `state` is this table's former state, `generation` the one that replaces it, and `store` this site.
+    """
     if state is None or generation is None or state.folder.generation == generation:
-        return (
-            state.folder.cursors if state else {}
-        )  # within one generation, the replicated rows include all that this table has had
+        # Within one generation, the replicated rows include all that this table has had.
+        return state.folder.cursors if state else {}
     if generation.number <= generations.order_of(state.folder.generation)[0] + 1:
         return generation.seen
-    # This table has missed a reseed. The sites that have taken part since have settled their earlier rows, and are not listed.
-    # A writer that this table knows is no sign of that, because each generation carries the older entries over.
+    # This table has missed a reseed. `seen` omits the old writers of the sites that have written since, so their versions count
+    # as seen. Only a writer that is new to this table shows such a site, because `seen` also carries older entries over.
     known = {*state.folder.cursors, *(state.folder.generation.seen if state.folder.generation else ())}
-    settled = {generations.store_of(writer) for writer in generation.seen if writer not in known} - {store}
-    return {
-        writer: cn for writer, cn in state.folder.cursors.items() if generations.store_of(writer) in settled
-    } | generation.seen
+    active_stores = {generations.store_of(writer) for writer in generation.seen if writer not in known} - {store}
+    implied = {writer: cn for writer, cn in state.folder.cursors.items() if generations.store_of(writer) in active_stores}
+    return implied | generation.seen
 
 
 @rule(HELD)

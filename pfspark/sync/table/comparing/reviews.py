@@ -17,7 +17,7 @@ from pfspark.sync.table.planning.plan import Plan
 
 
 class Write(Enum):
-    """What is reviewed. Each value says what an approval and a rejection do."""
+    """A kind of write that can be held as a whole. Each value tells the user what an approval and a rejection do."""
 
     REPLACEMENT = REPLACEMENT_EFFECTS
     FIRST_PASS = (
@@ -31,11 +31,11 @@ class Write(Enum):
 
     @property
     def direction(self) -> str:
-        """The direction under which it is held."""
+        """The `direction` under which this write appears in the list of held changes."""
         return str(Wait.WRITE) if self is Write.REPLACEMENT else MERGE
 
     def among(self, holds: Holds) -> Holds:
-        """Return the holds that it takes the place of. A replacement ends all others, whereas deletions outlast a merge."""
+        """Return the part of the `holds` that a review of this write replaces: all for a replacement, or else those of merges."""
         return holds if self is Write.REPLACEMENT else holds.of_merging()
 
 
@@ -63,7 +63,7 @@ def write_to_review(plan: Plan) -> Write | None:
 
 
 def standing_review(plan: Plan, holds: Holds) -> Review | None:
-    """Return the review of a write that still waits for a verdict, or None if there is none or it must be repeated.
+    """Return the review of an earlier pass if its write is still held, or None if there is none or it must be repeated.
 
     A review can read the whole table, so it is not repeated until either side changes or a verdict arrives.
     """
@@ -76,9 +76,10 @@ def standing_review(plan: Plan, holds: Holds) -> Review | None:
 
 
 def review(observed: Observation, write: Write, entries: Relation, subject: str, holds: Holds) -> Review | None:
-    """Return None if a write has no `entries` to approve, or all are approved. Otherwise it is held or rejected.
+    """Apply any verdict to a write. Return None if it may go ahead, or else a `Review` that holds or rejects it.
 
-    `subject` is a phrase that describes them. A rejection that this pass cannot carry out stays pending.
+    `entries` are the changes that need an approval, and `subject` is a phrase that describes them. The write goes ahead if there
+    are none, or all are approved. A rejection that this pass cannot carry out leaves it held.
     """
     verdict = verdicts.on_all(observed.lookup.evaluator, entries, write.among(holds))
     if entries.is_empty or verdict is Command.APPROVE:
@@ -89,7 +90,7 @@ def review(observed: Observation, write: Write, entries: Relation, subject: str,
 
 
 def _can_reject(observed: Observation, write: Write, holds: Holds) -> bool:
-    """Return whether a pass may carry out a rejection. One that replaces the other sites' tables sends all of this one."""
+    """Return whether this call may carry out a rejection. Except in a first pass, that sends this table to replace the others."""
     options = observed.options
     if write is Write.UPDATES:  # it must not send the deletions that are held or postponed here
         return options.sends and options.delete and not (Wait.SEND in holds.current or observed.is_repaired)

@@ -74,7 +74,7 @@ def _scope_without_key(plan: Plan) -> Scope:
 
 
 def _shows_changed_rows(plan: Plan) -> bool:
-    """Return whether the new commits of a table without a key have all the rows that the pass must compare."""
+    """Return whether the users' new commits show all rows that the pass must compare, in a table without a key."""
     observed = plan.observed
     if plan.situation is not Situation.ROUTINE or not observed.shows_all_edits or observed.attempt.is_full:
         return False
@@ -89,8 +89,8 @@ def _shows_changed_rows(plan: Plan) -> bool:
 def _is_cheaper_than_scan(plan: Plan, table: TableView) -> bool:
     """Return whether reading the changes of a table without a key costs less than comparing all its rows.
 
-    After deletions, the rows that equal a removed one must be counted again. That does not pay for a small or an overwritten
-    table. It does not suffice if a key waits, because that may belong to any equal row.
+    After deletions, the rows that equal a removed one must be counted again. For a small or an overwritten table, a scan
+    is cheaper. A scan is also needed if a key waits, because its generated key may belong to any of several equal rows.
     """
     observed = plan.observed
     if all(each.only_adds_rows for each in observed.user_commits):
@@ -112,11 +112,9 @@ def _changed_keys(plan: Plan) -> Relation | None:
         return None
     if not commits:
         return _NO_KEYS
-    return (
-        None
-        if _is_feed_of_no_use(plan)
-        else unless_unreadable(table, lambda: changed_keys(observed, table, plan.columns.key, commits))
-    )
+    if _is_feed_of_no_use(plan):
+        return None
+    return unless_unreadable(table, lambda: changed_keys(observed, table, plan.columns.key, commits))
 
 
 def _is_feed_of_no_use(plan: Plan) -> bool:

@@ -47,12 +47,9 @@ class ChangedRows:
 
 
 def changed_rows(observed: Observation, table: TableView) -> ChangedRows | None:
-    """Return the rows that users have inserted into a table without a key, and those that they have removed."""
-    evaluator, commits, count = (
-        observed.lookup.evaluator,
-        observed.user_commits,
-        _changed_count(observed, table, observed.user_commits),
-    )
+    """Return the rows that users have inserted and removed in a table without a key, or None if all rows must be compared."""
+    evaluator, commits = observed.lookup.evaluator, observed.user_commits
+    count = _changed_count(observed, table, commits)
 
     def values_of(rows: DataFrame, estimated_rows: int) -> Relation:
         values = rows.select(*columns.value_names(table.schema))
@@ -86,7 +83,7 @@ def changed_rows(observed: Observation, table: TableView) -> ChangedRows | None:
 
 
 def changed_keys(observed: Observation, table: TableView, key: Sequence[str], commits: Sequence[LoggedCommit]) -> Relation | None:
-    """Return one row for each key that some `commits` have changed, with the last of them and its hashes before and after."""
+    """Return each key that the `commits` have changed, with its last commit and its old and new hash, or None if unsure."""
     evaluator, count = observed.lookup.evaluator, _changed_count(observed, table, commits)
     files = None if table.has_feed else _appended_files(table, commits)
     if (feed := _as_feed(table, files) if files and files.added else _feed(table, commits)) is None:
@@ -101,7 +98,7 @@ def changed_keys(observed: Observation, table: TableView, key: Sequence[str], co
         f"{_commit_time(observed, table, commits)} AS commit_at",
     )
     changed = materialized(evaluator, row_checks.net_changes(lazy(events, row_checks.FEED, count).node), count)
-    # Each listed key is compared with its row in the table, so the feed need only list them all. The cheapest sign comes first.
+    # The feed need only list every changed key. Try the cheapest proof first: the number of keys, the metrics, then the files.
     if (changed.count or 0) >= count:
         return changed
     summary = summarize_feed(evaluator, table, feed, count)
@@ -118,7 +115,10 @@ def warn_about_feed(request: Request, doubt: str) -> None:
 
 
 def _commit_time(observed: Observation, table: TableView, commits: Sequence[LoggedCommit]) -> str:
-    """Return SQL for the time of the commit of a row in the feed. The feed's own times can come from a wrong clock."""
+    """Return SQL for the commit time of a row in the feed, whose own times can come from a wrong clock.
+
+    The SQL looks the row's version up in an array of corrected times. `commits` must be ordered newest first.
+    """
     first, times = commits[-1].commit.version, true_times(table, commits, observed.state)
     by_offset = json.dumps([times.get(each) for each in range(first, commits[0].commit.version + 1)])
     return f"timestamp_micros(from_json('{by_offset}', 'array<bigint>')[int(_commit_version - {first})])"
@@ -150,7 +150,7 @@ def _as_feed(table: TableView, files: FileChanges) -> DataFrame:
 
 
 def _feed(table: TableView, commits: Sequence[LoggedCommit]) -> DataFrame | None:
-    """Return the change feed of some commits, without the sync's own writes between them, or None if there is none."""
+    """Return the change feed of only these `commits` (newest first), or None if the table has no feed."""
     if not table.may_have_feed:
         return None
     start, versions = commits[-1].commit.version - 1, {each.commit.version for each in commits}

@@ -97,7 +97,7 @@ def outgoing_versions(decisions: Decisions) -> DataFrame:
 
 
 def _with_values(decisions: Decisions, table: TableView, sent: DataFrame) -> DataFrame:
-    """Return those of the `sent` versions that are not deletions, with the table's values."""
+    """Return the insertions and updates among the `sent` versions, joined with the values of their rows in the table."""
     packed, multiset, count = decisions.inputs.packed, decisions.inputs.multiset, decisions.totals.sent_rows
     identity, inserted = table.identity(decisions.subject.key), sent.where("hash is not null")
     # `packed` has the changed rows, if only those were read. `multiset` has all rows of a table without a key.

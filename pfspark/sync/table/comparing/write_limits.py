@@ -31,16 +31,15 @@ def leave_out_changes(decisions: Decisions, *, only_appends: bool) -> Decisions:
     if not (table and (totals.overwritten or totals.removed) and (table.is_append_only or only_appends)):
         return decisions
     refusal = RowAction.APPEND_ONLY if table.is_append_only else RowAction.CONTENDED
-    return decide_without(
-        decisions, decisions.evaluator.run(_changes_of_rows(decisions.materialized().rows.node, refusal=refusal))
-    )
+    refused = decisions.evaluator.run(_changes_of_rows(decisions.materialized().rows.node, refusal=refusal))
+    return decide_without(decisions, refused)
 
 
 def leave_out_unfit_rows(decisions: Decisions, composed: PackedRows | None, table: TableView | None) -> Decisions:
     """Return the decisions without the rows whose partition value Delta would alter, such as an empty string.
 
-    Those keys wait, and are reported. Another engine can write such a value. That row is then left alone too, because rewriting
-    its file would alter all its rows.
+    Those keys wait, and are reported. If another engine has stored such a value in this table, that row is neither updated nor
+    deleted, because Delta would rewrite its file, and alter all rows in it.
 
     `table` has the partitioning with which the rows are written, and `composed` the values of rows that were looked up in earlier
     changes. The result is materialized if `rows_to_write` needs that.

@@ -22,7 +22,9 @@ _DEFINITION = re.compile(rb'(?m)^\{"(?:metaData|protocol|domainMetadata)":')
 
 @contextmanager
 def yielding_to_others(table: UserTable, marker: str | None = None) -> Iterator[None]:
-    """Run the write that has a `marker`, or else ALTER statements, so that they do not replace the commit of another process.
+    """Watch a local table's log while the block commits, so that the sync does not replace another process's commit.
+
+    The block's own commit is recognized by its `marker`. Without one, the block must run only ALTER statements.
 
     Raises:
         TableChangedError: If the two have collided. The other commit stands.
@@ -49,9 +51,10 @@ def yielding_to_others(table: UserTable, marker: str | None = None) -> Iterator[
 
 
 def _is_of_write(commit: bytes, marker: str) -> bool:
-    """The compaction that Delta can run after a write has no marker."""
+    """Return whether a commit file is from the write with this `marker`, or from Delta's auto compaction after a write."""
     return marker.encode() in commit or _AUTO_COMPACTION.search(commit) is not None
 
 
 def _only_defines(commit: bytes) -> bool:
+    """Return whether a commit file changes the table's definition and no data file, as an ALTER statement does."""
     return _DEFINITION.search(commit) is not None and _FILE_ACTION.search(commit) is None

@@ -100,7 +100,10 @@ def of_required_columns(layout: Layout) -> Iterator[Constraint]:
 
 
 def violations(constraints: Sequence[Constraint], rows: DataFrame, schema: T.StructType, key: Sequence[str]) -> list[Violation]:
-    """Return the constraints that some of the rows violate, in the session of these rows. If none does, that takes one query."""
+    """Return a `Violation` for each constraint that some of the rows violate, evaluated in the session of these rows.
+
+    One query checks all constraints together. Only if that finds a violation is each checked alone, to name it.
+    """
     if not constraints:
         return []
     try:
@@ -133,6 +136,7 @@ def _first_violating_row(
 
 
 def _describe_session(spark: SparkSession) -> str:
+    """Return the `Violation.session_cause`, which names the session's time zone and ANSI mode."""
     zone, is_ansi = spark.conf.get("spark.sql.session.timeZone"), spark.conf.get("spark.sql.ansi.enabled") == "true"
     return (
         f"pfspark evaluates it in the time zone {zone} and {'in' if is_ansi else 'without'} ANSI mode, and the rows may have "
@@ -141,13 +145,14 @@ def _describe_session(spark: SparkSession) -> str:
 
 
 def describe_unfit(violation: Violation) -> str:
-    """Return the description of an expression that is left out because of its `session_cause`."""
+    """Return a phrase for messages about a constraint that is left out, because this session's settings may violate it."""
     return f"an expression that the replicated rows do not satisfy here: {violation.finding}. {violation.session_cause}"
 
 
 def require_no_hidden_nulls(table: UserTable, rows: DataFrame, schema: T.StructType, key: Sequence[str]) -> None:
     """Raise RefusedError if an array or a map has a null that the table forbids. Delta would store it, and misread it later."""
-    if found := violations([each for each in of_table(table) if each.removal is None], rows, schema, key):
+    in_collections = [each for each in of_table(table) if each.removal is None]  # only these cannot be dropped
+    if found := violations(in_collections, rows, schema, key):
         raise refusal(table.name, found[0])
 
 

@@ -23,7 +23,9 @@ _UNIFORM = "delta.universalformat."
 
 
 def create_empty(spark: SparkSession, name: TableName, schema: StructType, wanted: Layout, creator: str) -> list[str]:
-    """Create a table with a portable schema and a `layouts.trusted` layout. `creator` becomes its property `CREATED_BY`.
+    """Create an empty table with as much of the `wanted` layout as possible. `creator` becomes its property `CREATED_BY`.
+
+    The layout must be `layouts.trusted`.
 
     Returns:
         A description of each part of the layout that the table lacks, with the cause.

@@ -58,13 +58,13 @@ class FileChanges:
 
     @property
     def may_have_copied_rows(self) -> bool:
-        """Whether the files can have rows that stayed in the table, because a commit has rewritten or only marked a file."""
+        """Whether the files may include unchanged rows, because a commit has rewritten a file or used a deletion vector."""
         rewriting = {each.version for each in self.added} & {each.version for each in self.removed}
         return self.has_deletion_vectors or bool(rewriting)
 
 
 def changed_files(table: UserTable, versions: Collection[int]) -> FileChanges | None:
-    """Return what some commits have done to the table's files, or None if these cannot be read by name."""
+    """Return the data files that the commits with these `versions` have added and removed, or None if they cannot be read."""
     if len(versions) > MAX_FILES or (stored := _stored_schema(table)) is None:
         return None
     # `attempt` returns None if the read fails, or if the catalog forbids access to the files.
@@ -78,11 +78,8 @@ def _stored_schema(table: UserTable) -> StructType | None:
     if table.detail.properties[COLUMN_MAPPING].lower() != "name" or (logged := log_files.logged_schema(table)) is None:
         return None
     fields = {each["name"]: each for each in logged["fields"]}
-    return (
-        StructType([_stored_field(each, fields[each.name]) for each in table.schema])
-        if fields.keys() >= {*table.schema.names}
-        else None
-    )
+    has_all_columns = fields.keys() >= {*table.schema.names}
+    return StructType([_stored_field(each, fields[each.name]) for each in table.schema]) if has_all_columns else None
 
 
 def _stored_field(field: StructField, logged: Mapping[str, Any]) -> StructField:
@@ -105,6 +102,7 @@ def _stored_type(kind: DataType, logged: Any) -> DataType:
 def _read_changes(table: UserTable, versions: Collection[int], stored: StructType) -> FileChanges | None:
     """Read the log files of some commits, and return the data files that they have added and removed.
 
+    Files with a deletion vector are left out, because only Delta can tell their rows, and `has_deletion_vectors` reports them.
     Return None if there are too many files, or if the log omits the partition values of one.
     """
     paths = [log_files.path_in_log(table, f"{version:020}.json") for version in versions]
@@ -160,7 +158,7 @@ def read_files(table: UserTable, files: Sequence[DataFile], in_files: StructType
 
 
 def net_checksum(evaluator: Evaluator, table: UserTable, changes: FileChanges, rows: int) -> Checksum:
-    """Return the checksum of the added files minus that of the removed ones. They have about this many `rows`."""
+    """Return the checksum of the added files minus that of the removed ones. `rows` estimates how many rows that reads."""
     row_hash = f"{table.identity().hash} AS hash"
 
     def hashes(files: Sequence[DataFile], others: Sequence[DataFile]) -> DataFrame:

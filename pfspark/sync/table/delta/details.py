@@ -61,7 +61,7 @@ def read_detail(spark: SparkSession, name: TableName) -> Detail:
 
 
 def detail_from_properties(spark: SparkSession, name: TableName) -> Detail:
-    """Describe a table that refuses `DESCRIBE DETAIL`. Its ID is unknown, so only its history tells it from a successor."""
+    """Return a `Detail` with only the properties of a table that refuses `DESCRIBE DETAIL`. Its name stands in for its ID."""
     properties = _interpreted((row[0], row[1]) for row in spark.sql(f"SHOW TBLPROPERTIES {name.sql}").collect())
     # The size is unknown too. Assume one that selects the Spark settings for large tables.
     size = BULK_ROWS * BYTES_PER_ROW

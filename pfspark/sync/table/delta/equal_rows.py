@@ -26,7 +26,7 @@ MAX_BOUNDS = 8
 
 
 def rows_like(evaluator: Evaluator, table: TableView, listed: Relation) -> tuple[Relation, bool]:
-    """Return a row of the table for each `listed` row that it has, and whether it has them all.
+    """Find an equal row of the table for each `listed` row. Return those that were found, and whether all were.
 
     The `estimated_rows` of `listed` must be exact.
     """
@@ -53,13 +53,9 @@ def bounds_of_rows(table: TableView, rows: DataFrame, count: int) -> list[Bounds
     names = [each.value_name for each in bounded]
     is_ranked = count <= limits.MAX_ROWS  # one task ranks them
     group = F.ntile(MAX_BOUNDS).over(Window.partitionBy(F.lit(0)).orderBy(*names)) if is_ranked else F.lit(0)
+    unless_any_null = "IF(count({name}) = count(1), {end}({name}), NULL)"
     lows, highs = (
-        F.array(
-            *(
-                F.expr(each.as_text(f"IF(count({name}) = count(1), {end}({name}), NULL)"))
-                for each, name in zip(bounded, names, strict=True)
-            )
-        )
+        F.array(*(F.expr(each.as_text(unless_any_null.format(name=each.value_name, end=end))) for each in bounded))
         for end in ("min", "max")
     )
     groups = rows.select(*names, group.alias("group")).groupBy("group").agg(lows.alias("lows"), highs.alias("highs"))

@@ -89,22 +89,23 @@ class LoggedCommit(NamedTuple):
 
     @property
     def is_unexplained(self) -> bool:
-        """Whether it may have removed rows by an operation that is not known here. Each platform has some of its own."""
+        """Whether the commit may have removed rows by an operation that pfspark does not know, such as a platform's own."""
         return not (self._has_known_operation or self.is_blind_append)
 
     @property
     def _has_known_operation(self) -> bool:
+        """Whether pfspark knows what the commit's operation does to rows. The first commit can only add rows."""
         is_listed = self.operation in _KEEP_ROWS or self.operation in _ONLY_WRITE_ROWS
         return is_listed or self.commit.version == 0 or any(each in self.operation for each in _BYPASS_FEED)
 
     @property
     def changes_rows(self) -> bool:
-        """Whether it may have changed a value."""
+        """Whether the commit may have changed rows: it is neither maintenance nor the addition of columns."""
         return self.operation not in _KEEP_ROWS
 
     @property
     def only_adds_rows(self) -> bool:
-        """Whether it has left all earlier rows as they were."""
+        """Whether the commit has certainly left all earlier rows as they were. It need not have added any."""
         is_append = "Append" in (self.parameters.get("mode"), self.parameters.get("outputMode"))
         if self.operation == "COPY INTO" or (self.operation in ("WRITE", "STREAMING UPDATE") and is_append):
             return True
@@ -115,24 +116,24 @@ class LoggedCommit(NamedTuple):
 
     @property
     def counts_changed_rows(self) -> bool:
-        """Whether `changed_rows` includes the rows that it has removed. Some writers count none if they remove whole files."""
+        """Whether `changed_rows` includes the removed rows. A 0 is not trusted, because some writers log it for whole files."""
         return self.operation in ("DELETE", "UPDATE", "MERGE") and bool(self.changed_rows)
 
     @property
     def is_repair(self) -> bool:
-        """Whether it has removed missing files from the log, as `FSCK REPAIR TABLE` and the `repair` of delta-rs do."""
+        """Whether the commit has removed missing files from the log, as `FSCK REPAIR TABLE` and the `repair` of delta-rs do."""
         return self.operation.startswith("FSCK")
 
     @property
     def replaces_table(self) -> bool:
-        """Whether it has replaced the table's definition as well as its rows, as `CREATE OR REPLACE` does."""
+        """Whether the commit has replaced the table's definition as well as its rows, as `CREATE OR REPLACE` does."""
         return "REPLACE TABLE" in self.operation or self.operation == "CLONE"
 
     def replaces_rows(self, *, is_partitioned: bool) -> bool:
-        """Return whether its log entry says that it has discarded all earlier rows. `UserTable.is_overwritten_by` checks that.
+        """Return whether the log says that the commit has discarded all rows. `UserTable.is_overwritten_by` verifies that.
 
-        Delta logs a dynamic overwrite as such even if the table has no partitions. It logs any overwrite by `saveAsTable` as
-        CREATE OR REPLACE, even that of one partition.
+        A dynamic overwrite keeps rows only if the table has partitions. A CREATE OR REPLACE keeps rows only if it comes from
+        `saveAsTable`, whose overwrites Delta logs under that name even if they are limited to one partition.
         """
         is_limited = self.is_partial or (is_partitioned and self.parameters.get(_IS_DYNAMIC) == "true")
         if self.replaces_table:
@@ -141,7 +142,7 @@ class LoggedCommit(NamedTuple):
         return self.operation in ("TRUNCATE", "RESTORE") or ((is_overwrite or self.operation == "DELETE") and not is_limited)
 
     def may_be_partial_overwrite(self, *, is_partitioned: bool) -> bool:
-        """Return whether it could be logged as an overwrite of all rows even if it has replaced only some.
+        """Return whether a commit that is logged as an overwrite of all rows may really have replaced only some.
 
         Delta logs that an overwrite is dynamic only from release 4.1, and that it comes from `saveAsTable` only from 4.2.
         """
@@ -151,12 +152,12 @@ class LoggedCommit(NamedTuple):
 
     @property
     def keeps_metadata(self) -> bool:
-        """Whether it has certainly left the table's columns and properties as they were."""
+        """Whether the commit has certainly left the table's columns and properties as they were."""
         return self.operation in ("OPTIMIZE", "VACUUM START", "VACUUM END")
 
     @property
     def shows_other_writer(self) -> bool:
-        """Whether it has written rows or maintained files, and is neither a sync's nor a compaction that follows a write.
+        """Whether someone other than a sync has made the commit, to write rows or maintain files. Auto compaction does not count.
 
         The statements that define a table do not count, because those of a sync have no marker either.
         """
@@ -165,17 +166,17 @@ class LoggedCommit(NamedTuple):
 
     @property
     def may_change_layout(self) -> bool:
-        """Whether it may have changed the table's definition: it is neither OPTIMIZE, VACUUM nor a plain write of rows."""
+        """Whether the commit may have changed the table's definition: it is not OPTIMIZE, VACUUM or a plain write of rows."""
         return not (self.keeps_metadata or self.operation in _ONLY_WRITE_ROWS)
 
     @property
     def bypasses_feed(self) -> bool:
-        """Whether the change feed may lack some of its changes."""
+        """Whether the change feed may lack some of the commit's changes."""
         return self.is_unexplained or any(each in self.operation for each in _BYPASS_FEED)
 
     @property
     def dropped_columns(self) -> list[str]:
-        """The columns that it has dropped or renamed."""
+        """The names of the columns that the commit has dropped, or the former name of the one that it has renamed."""
         if self.operation == "DROP COLUMNS":
             return [*json.loads(self.parameters.get("columns", "[]"))]
         return [self.parameters["oldColumnPath"]] if "oldColumnPath" in self.parameters else []
@@ -205,7 +206,7 @@ class History:
 
     @property
     def adjusted_versions(self) -> set[int]:
-        """The versions that Delta may show with a later time than their own, because it follows their predecessor's at once."""
+        """The versions whose time Delta may have moved forward, because it is at most 1 ms after that of the previous commit."""
         pairs = pairwise(each.commit for each in self.commits)
         return {later.version for later, earlier in pairs if later.micros - earlier.micros <= _ADJUSTMENT_MICROS}
 
@@ -297,7 +298,8 @@ def _summarized(history: DataFrame) -> DataFrame:
     def metric(name: str) -> str:
         return f"try_cast(try_element_at(operationMetrics, '{name}') AS BIGINT)"
 
-    # A user who replaces the table may repeat its properties, and with them the marker of its creation.
+    # A marker is in `userMetadata`, or in the parameters of a MERGE or of the table's creation. Other parameters are ignored,
+    # because a user who replaces the table may repeat its properties, and with them the marker of its creation.
     marked = "concat_ws(' ', userMetadata, IF(version = 0 OR operation = 'MERGE', map_values(operationParameters), NULL))"
     changed = (" + ".join(map(metric, names)) for names in _CHANGED_ROWS)
     copied = f"coalesce({metric('numCopiedRows')}, 0)"

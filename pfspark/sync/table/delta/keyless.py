@@ -85,7 +85,7 @@ class Multiset:
 
 
 def read_multiset(evaluator: Evaluator, table: TableView, new_keys: NewKeys, version: int | None = None) -> Multiset:
-    """Find the rows that a table has several times. This reads it once."""
+    """Return a table version as a `Multiset`. This reads the table once, to find the hashes that several rows have."""
     hashes = lazy(table.hashes(version), HASHES, table.estimated_rows)
     return Multiset(table, version, evaluator.run_few(row_instances.repeated_hashes(hashes.node)), new_keys)
 

@@ -180,7 +180,7 @@ def _impossible(table: UserTable, current: Layout, wanted: Layout) -> Iterator[s
 
 
 def make_changes(table: UserTable, changes: Sequence[LayoutChange]) -> list[Omission]:
-    """Make some changes, and return those that have failed."""
+    """Run the ALTER statements of each change, or else those of its `fallback`. Return an `Omission` for each that has failed."""
 
     def statements(clauses: Sequence[str]) -> list[str]:
         return [f"ALTER TABLE {table.name.sql} {each}" for each in clauses]
@@ -202,7 +202,7 @@ def make_changes(table: UserTable, changes: Sequence[LayoutChange]) -> list[Omis
 
 
 def first_failure(spark: SparkSession, *statements: str) -> str | None:
-    """Run statements, and return why one of them has failed, if any has.
+    """Run statements until one fails, and return the cause of that failure, or None if all have succeeded.
 
     Raises:
         TableChangedError: If the cause is a concurrent statement.

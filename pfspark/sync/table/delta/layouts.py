@@ -107,16 +107,17 @@ class Layout(BaseModel, frozen=True):
         }
 
     def parts_other_than(self, digests: Mapping[str, str]) -> set[str]:
-        """Return the keys of the `parts` that differ from some `digests`. Earlier releases hash a constraint's exact text."""
+        """Return the keys of the `parts` that are missing from `digests`, or have another digest there."""
         parts = self.parts()
+        # Earlier releases hash a constraint's exact text, without making its spaces uniform.
         return {part for part, value in self.digests().items() if digests.get(part) not in (value, _digest(parts[part]))}
 
     def followed(self) -> Layout:
-        """Return the parts that follow an ALTER statement at the source: comments, constraints and defaults."""
+        """Return only the parts that a copy keeps in step with its source: comments, constraints and defaults."""
         return self.without([part for part in self.parts() if not is_followed(part)])
 
     def has_digests(self, digests: Mapping[str, str]) -> bool:
-        """Return whether these are its `digests`, apart from those of properties that only an earlier release has copied."""
+        """Return whether the layout has exactly these `digests`, ignoring those of properties that are no longer copied."""
         named = ((part, *part.partition(" ")[::2]) for part in digests)
         return self.digests() == {part: digests[part] for part, kind, name in named if kind != "property" or _is_portable(name)}
 
@@ -156,7 +157,7 @@ def _is_portable(name: str) -> bool:
 
 
 def is_followed(part: str) -> bool:
-    """Return whether one of the `Layout.parts` is `Layout.followed`."""
+    """Return whether a copy keeps this one of the `Layout.parts` in step with its source: a comment, constraint or default."""
     kind, _, name = part.partition(" ")
     return is_constraint(name) if kind == "property" else kind in ("comment", "is_required", "default")
 
@@ -236,11 +237,14 @@ def merged(current: Layout, inherited: Mapping[str, str], source: Layout, schema
         schema: The new portable schema. The parts that belong to other columns are dropped.
     """
     # Take the source's settings, except for unchanged ones that were removed here. Then add those that were changed here.
-    here, new = current.parts(), source.parts_other_than(inherited)
-    parts = {key: value for key, value in source.parts().items() if key in here or key in new}  # a user may remove one
-    local, differing = current.parts_other_than(inherited), current.parts_other_than(source.digests())
-    parts |= {key: value for key, value in here.items() if key in local or key not in differing}
+    here, changed_at_source = current.parts(), source.parts_other_than(inherited)
+    parts = {
+        key: value for key, value in source.parts().items() if key in here or key in changed_at_source
+    }  # a user may remove one
+    changed_here, differing = current.parts_other_than(inherited), current.parts_other_than(source.digests())
+    parts |= {key: value for key, value in here.items() if key in changed_here or key not in differing}
     layout = source.with_parts(parts)
+    # Keep only the partitioning, clustering and column settings whose columns the new schema has.
     arranged = {
         name: tuple(
             each

@@ -44,6 +44,7 @@ def logged_schema(table: UserTable) -> dict[str, Any] | None:
         reader = file_reader(table).schema(f"metaData {_METADATA}").option("pathGlobFilter", pattern)
         return reader.format(kind).load(path_in_log(table, ""))
 
+    # Cheapest first. The `.crc` file is optional, and the commit that has set the schema may survive only in a checkpoint.
     sources: list[Callable[[], str | None]] = [
         lambda: _schema_in_checksum_file(table),
         lambda: _latest_schema(log_files("json", "[0-9]*.json"), table.commit.version),
@@ -105,7 +106,7 @@ def attempt(table: UserTable, read: Callable[[], T]) -> T | None:
     if _HIDDEN.get(table.spark, {}).get(table.name.sql):
         return None
     if (result := try_read(read, f"Cannot read the files of {table.name.shown} by name")) is None:
-        are_hidden(table)
+        are_hidden(table)  # this remembers the answer in `_HIDDEN`
     return result
 
 

@@ -42,11 +42,11 @@ class TableName:
     path: str | None
 
     def projection_of(self, rows: DataFrame) -> Projection:
-        """Return the replicated columns among those of the table's own rows, in any version."""
+        """Return the `Projection` (the replicated columns) for a DataFrame that was read from any version of the table."""
         return Projection(rows.schema)
 
     def has_parent(self, spark: SparkSession) -> bool:
-        """Return whether its schema or local directory exists. Without that, a missing table may only be unmounted."""
+        """Return whether the table's schema or parent directory exists. If not, a missing table may only be unmounted."""
         if self.path is None:
             return spark.catalog.databaseExists(identifier(*locations.split_schema(self.sql)[:-1]))
         directory = locations.listable_directory(spark, self.path)

@@ -23,7 +23,7 @@ class Requirement(NamedTuple):
 
 
 def requirements(field: T.StructField, value: str) -> Iterator[Requirement]:
-    """Yield what a declared column requires of a portable `value`, which is SQL."""
+    """Yield each NOT NULL requirement of a declared column, at any depth, as a condition on the SQL expression `value`."""
     return _requirements((field.name,), value, field.dataType, is_nullable=field.nullable)
 
 
@@ -41,6 +41,7 @@ def _requirements(path: columns.Path, value: str, kind: T.DataType, *, is_nullab
 
 
 def _of_elements(path: columns.Path, array: str, kind: T.DataType, *, is_nullable: bool) -> Iterator[Requirement]:
+    """Yield the NOT NULL requirements of the type `kind`, each as a condition on all elements of an `array`."""
     element = f"element_{len(path)}"
     for each in _requirements(path, element, kind, is_nullable=is_nullable):
         condition = f"{element} IS NULL OR {each.condition}" if is_nullable else each.condition
@@ -48,9 +49,9 @@ def _of_elements(path: columns.Path, array: str, kind: T.DataType, *, is_nullabl
 
 
 def as_declared(value: str, declared: T.DataType, depth: int = 0) -> str:
-    """Return SQL for a portable value in which Spark knows the required parts not to be null. A MERGE refuses any other.
+    """Return SQL that marks the parts of a `value` as NOT NULL where its `declared` type does, as a MERGE requires.
 
-    Evaluating it fails if one of them is null.
+    The SQL raises an error if such a part is null.
     """
     if not any(_requirements((), value, declared, is_nullable=True)):
         return value
@@ -72,7 +73,10 @@ def as_declared(value: str, declared: T.DataType, depth: int = 0) -> str:
 
 
 def _part(value: str, declared: T.DataType, depth: int, is_nullable: bool) -> str:
-    """Return `as_declared` for a field or an element. SQL has no cast to NOT NULL, but a constant makes `coalesce` so."""
+    """Return `as_declared` for a field or an element, and mark it as NOT NULL itself unless it `is_nullable`.
+
+    SQL has no cast to NOT NULL, but Spark infers that for a `coalesce` that ends with a constant, which is never reached.
+    """
     converted = as_declared(value, declared, depth + 1)
     if is_nullable:
         return converted

@@ -39,7 +39,7 @@ def policy_refusal(subject: str, message: str) -> RefusedError | None:
 
 
 def require_no_policies(spark: SparkSession, name: TableName) -> None:
-    """Raise RefusedError if an attribute-based policy filters or masks a table, or may do so. Only Unity Catalog has these."""
+    """Raise RefusedError if a Unity Catalog policy filters or masks the table, or if its policies cannot be listed."""
     if name.path is not None or name.sql.startswith(_LEGACY_CATALOG) or spark in _WITHOUT_POLICIES or not is_databricks(spark):
         return
     try:

@@ -52,7 +52,7 @@ def look_up_rows(evaluator: Evaluator, table: UserTable, key: Sequence[str], wan
 
 
 def _skips_too_little(table: UserTable, candidates: DataFrame, keys: int) -> bool:
-    """Return whether it pays to read the key columns first, because most files that remain have none of the keys."""
+    """Return whether Delta would read so many files for this number of `keys` that scanning the key columns first pays."""
     if table.detail.size < MIN_LOCATED_BYTES or keys > FEW_ROWS or table.has_column_mapping or "_metadata" in table.schema.names:
         return False
     if log_files.are_hidden(table):  # the scan of the keys would be in vain

@@ -77,7 +77,7 @@ def merge(table: UserTable, writes: Writes) -> None:
         TableBusyError: If Delta aborts every attempt.
         RefusedError: If the table refuses a row.
     """
-    latest_rows(table)  # the check would not cover a new column
+    latest_rows(table)  # this raises if the columns have changed, which the check in the MERGE would miss
     source = _merge_source(table, writes) if writes.key else _merge_source_without_key(table, writes)
     view = f"pfspark_writes_{uuid.uuid4().hex}"
     source.createOrReplaceTempView(view)
@@ -261,7 +261,7 @@ def _present_rows(table: UserTable, writes: Writes) -> DataFrame:
 
 @contextmanager
 def explaining_failures(table: UserTable, writes: Writes) -> Iterator[None]:
-    """Convert the errors by which Delta reports a concurrent change or refuses a row. The block makes the commit of `writes`."""
+    """Guard the block that commits `writes`: turn a concurrent change into TableChangedError, and a refusal into RefusedError."""
     try:
         with yielding_to_others(table, writes.marker), suppress_error_logs():
             yield

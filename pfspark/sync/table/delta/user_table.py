@@ -58,13 +58,13 @@ class UserTable:
         `known` is what an earlier pass has found. If no later commit can have changed that, only the history is read. The caller
         passes that `history` if it has read it lately.
         """
-        is_older = history is not None
+        is_history_given = history is not None
         history = history or read_history(spark, name.sql)
         if known and _is_as_known(history, known):
             return cls(spark, name, known.detail, history, known.schema)
         try:
             detail = read_detail(spark, name)
-            if is_older and not (known and known.detail.id == detail.id):
+            if is_history_given and not (known and known.detail.id == detail.id):
                 return cls.read(spark, name, known)  # the history may lack the commit that has replaced the table
             return cls(spark, name, detail, history)
         except PySparkException as error:
@@ -137,10 +137,11 @@ class UserTable:
 
     @property
     def is_unwritten(self) -> bool:
-        """Whether it was created without rows, and has never had any."""
+        """Whether the table was created empty, and has never had rows. False if `history` does not reach back to its creation."""
         commits = self.history.commits
         has_only_creation = all(each.operation == "CREATE TABLE" or not each.changes_rows for each in commits)
-        return commits[-1].commit.version == 0 and has_only_creation and not self.detail.files
+        oldest = commits[-1].commit
+        return oldest.version == 0 and has_only_creation and not self.detail.files
 
     def has_same_file(self, commit: Commit, stamp: str) -> bool | None:
         """Return whether a commit's log file still has the recorded hash `stamp`, or None if either hash is unavailable."""
@@ -215,20 +216,19 @@ class UserTable:
 
         They are flushed oldest first, because a commit is useless without its predecessors.
         """
-        local_files.sync_commits(
-            self.detail.location, [each.commit.version for each in self.history.commits[:RECENT_COMMITS]][::-1]
-        )
+        newest_first = [each.commit.version for each in self.history.commits[:RECENT_COMMITS]]
+        local_files.sync_commits(self.detail.location, newest_first[::-1])
 
     def has_been_overwritten(self) -> bool:
-        """Return whether a commit since `commit` has discarded all rows."""
+        """Read the latest history, and return whether a commit has discarded all rows since this table was opened."""
         latest = self.with_latest_history().with_history_from(self.commit.version)
         return any(map(self.is_overwritten_by, latest.history.after(self.commit.version)))
 
     def is_overwritten_by(self, commit: LoggedCommit) -> bool:
         """Return whether one of the table's commits has discarded all rows.
 
-        Where its log entry leaves that open, the numbers of rows decide. If these can no longer be read, it counts as an
-        overwrite, which is never added to that of another site.
+        If the log leaves that open, it has if the table then had only the commit's new rows. A version that cannot be counted is
+        taken for an overwrite, which is safe, because the rows of an overwrite are never added to those of another site's.
         """
         version, is_partitioned = commit.commit.version, bool(self.detail.partition_columns)
         if commit.is_unexplained:

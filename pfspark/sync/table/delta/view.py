@@ -79,7 +79,7 @@ class TableView(UserTable):
         return projection.values(rows).selectExpr(f"{identity.key} AS key", f"{identity.hash} AS hash")
 
     def hashes(self, version: int | None = None, keys: KeyFilter = ALL_KEYS, key: Sequence[str] = ()) -> DataFrame:
-        """Return the `hash` of the rows in a version, by default that of `commit`, whose `key` a filter accepts."""
+        """Return the `hash` of each row in a version, by default that of `commit`. `keys` filters rows by their `key` columns."""
         projection = self.name.projection_of(rows := self.declared_rows(version))
         accepted = projection.values(rows.where(projection.condition(keys, key)))
         return accepted.selectExpr(f"{RowIdentity(projection.schema, ()).hash} AS hash")

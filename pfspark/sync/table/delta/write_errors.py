@@ -71,9 +71,13 @@ def is_refusal(error: BaseException) -> bool:
 
 
 def storable_cause(error: BaseException) -> str:
-    """Return the cause of an error for a problem. That is stored, so of an error about a value it has only the condition."""
+    """Return the cause of an error as text that may be stored in the lake, because it quotes no value of a row.
+
+    If the message may quote a value, which could never be erased, only the name of Spark's error condition is returned.
+    """
     text = error_text(error)
-    if not (_QUOTES_ROW.search(text) or (_INVALID_VALUE.search(text) and not isinstance(error, AnalysisException))):
+    may_quote_value = _QUOTES_ROW.search(text) or (_INVALID_VALUE.search(text) and not isinstance(error, AnalysisException))
+    if not may_quote_value:
         return read_cause(error)
     return match[1] if (match := _FIRST_CONDITION.search(text)) else "a value is invalid"
 

@@ -57,7 +57,7 @@ class BoundedColumn(NamedTuple):
 
     @property
     def label(self) -> str:
-        """Its name in `Bounds`. That includes the kind, so that bounds no longer apply once a type is widened to another kind."""
+        """The column's key in `Bounds`. It includes the kind, so that old bounds are ignored once the type is of another kind."""
         return f"{self.kind}:{self.name}"
 
     def as_text(self, value: str) -> str:
@@ -69,7 +69,7 @@ class BoundedColumn(NamedTuple):
 
 
 def bounded_columns(schema: T.StructType, key: Sequence[str]) -> list[BoundedColumn]:
-    """Return the key columns that can have bounds or, without a key, the first few columns that can have exact ones."""
+    """Return the columns for which bounds are kept: key columns or, without a key, the first date, time and integer columns."""
     kinds = {kind: scale.types for kind, scale in _SCALES.items()} | ({_TEXT: (T.StringType, T.BinaryType)} if key else {})
     found = [
         BoundedColumn(position, value_name, field.name.lower(), kind)

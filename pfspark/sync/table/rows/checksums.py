@@ -31,7 +31,7 @@ class Checksum(BaseModel, frozen=True):
 
 
 def aggregated(hashed: DataFrame) -> DataFrame:
-    """Return one row with the fields of the `Checksum` of rows that have a `hash`."""
+    """Return one row with the number of `rows` and the sum of the `hashes` of a DataFrame that has a column `hash`."""
     return hashed.agg(F.count("*").alias("rows"), sum_of_hashes(F.col("hash")).alias("hashes"))
 
 
@@ -40,9 +40,8 @@ def checksums(*hashed: DataFrame) -> list[Checksum]:
     [first, *others] = (aggregated(each).withColumn("position", F.lit(position)) for position, each in enumerate(hashed))
     for each in others:
         first = first.union(each)
-    return [
-        Checksum(rows=row["rows"], hashes=row["hashes"]) for row in sorted(to_records(first), key=lambda row: row["position"])
-    ]
+    in_order = sorted(to_records(first), key=lambda row: row["position"])
+    return [Checksum(rows=row["rows"], hashes=row["hashes"]) for row in in_order]
 
 
 def sized_checksums(evaluator: Evaluator, hashed: Sequence[DataFrame], rows: int) -> list[Checksum]:

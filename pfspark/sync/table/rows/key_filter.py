@@ -49,7 +49,7 @@ class KeyFilter:
     many_keys: Sequence[Relation] = ()
 
     def of_values(self, rows: DataFrame, identity: RowIdentity) -> DataFrame:
-        """Leave out most rows with other keys, if the key is one integer. Comparing that is far cheaper than encoding it."""
+        """Filter `rows` by `many_keys` if the key is one integer, which is cheaper than encoding it. Other rows may remain."""
         if not self.many_keys or identity.integer_key is None:
             return rows
         keys = union_all(*(each.frame(rows.sparkSession).select("key") for each in self.many_keys))
@@ -101,8 +101,8 @@ def key_filter(evaluator: Evaluator, schema: StructType, key: Sequence[str], *ke
     # Each range's ends are returned twice: as SQL literals for all key columns, and then as hexadecimal text for `bounded`.
     literals = [(index, columns.as_literal("{}", each.dataType)) for index, each in enumerate(identity.key_fields.values())]
     literals += [(positions.index(each.position), each.as_text("{}")) for each in bounded]
-    # One task ranks them. Groups of many keys seldom end at a gap, so they narrow only the later columns of a key, and otherwise
-    # just add comparisons for each row.
+    # Dividing the keys into several ranges sorts them in one task, so too many keys form one range. For a key of one column the
+    # limit is lower: the ranges of many keys leave almost nothing out, and only add comparisons for each row.
     key_count = sum(each.estimated_rows for each in keys)
     is_ranked = key_count <= (limits.MAX_ROWS if len(names) > 1 else FEW_ROWS)
     found = _ranges(

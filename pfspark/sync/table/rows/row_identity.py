@@ -71,7 +71,7 @@ class RowIdentity:
 
     @property
     def name(self) -> str:
-        """The key as text for people, such as `region=EU, id=7`, computed from the column `key`."""
+        """SQL for the key as text for people, such as `region=EU, id=7`, computed from the column `key`."""
         if not self.key_fields:
             # The stored key of such a row ends with `/HASH/POSITION`.
             return f"concat('a row with the hash ', element_at(split(key, '{_SEPARATOR}'), -2))"
@@ -81,7 +81,7 @@ class RowIdentity:
 
     @property
     def description(self) -> str:
-        """SQL for a phrase that names a row by its key, if it has one. Problems are stored, so it has no value to erase."""
+        """SQL for a phrase that names a row by its key, if any. It shows no other value, because messages are stored."""
         if not self.key_fields:
             return "'a row'"
         values = ", ".join(f"{literal(each.name)}, {self._values[index]}" for index, each in sorted(self.key_fields.items()))

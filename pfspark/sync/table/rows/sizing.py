@@ -20,12 +20,12 @@ BROADCAST_KEYS = 500_000
 
 
 def lazy(frame: DataFrame, columns: str, estimated_rows: int) -> Relation:
-    """Wrap a DataFrame with these columns, which reads about this many rows."""
+    """Wrap a DataFrame as a lazy `Relation`. `columns` is its schema as DDL, and `estimated_rows` how many rows it reads."""
     return Relation(lambda _spark: frame, schema=struct(columns), estimated_rows=estimated_rows)
 
 
 def planned(evaluator: Evaluator, output: DataFrame, estimated_rows: int) -> Relation:
-    """Return a graph node as a lazy plan that reads about this many rows."""
+    """Return the graph node `output` as a lazy `Relation`, with `estimated_rows` in place of the evaluator's own estimate."""
     plan = evaluator.plan(output)
     return Relation(plan.frame, schema=plan.columns, estimated_rows=estimated_rows)
 
