@@ -26,10 +26,11 @@ from pfspark.sync.control.holds import HELD, STILL_HELD, Holds
 from pfspark.sync.control.requests import Command
 from pfspark.sync.table.change_sets.manifests import Manifest
 from pfspark.sync.table.comparing.decisions import Decisions, decide
-from pfspark.sync.table.comparing.lost_rows import NO_KEYS, Damage, deleted_since
+from pfspark.sync.table.comparing.lost_rows import Damage, deleted_since
 from pfspark.sync.table.comparing.overwritten_rows import written_by
 from pfspark.sync.table.life import Loss, verdicts
 from pfspark.sync.table.life.observation import Observation, Rebuild
+from pfspark.sync.table.rows.sizing import NO_KEYS
 from pfspark.sync.table.state.parts import UnsentRebuild
 
 _INSEPARABLE = (

@@ -8,15 +8,12 @@ from pfspark.rules import row_checks, row_instances
 from pfspark.rules.row_decisions import ROWS, Situation
 from pfspark.rules.row_instances import HASHES
 from pfspark.rules.row_totals import Totals
-from pfspark.spark.data.conversion import struct
 from pfspark.spark.data.relation import Relation
 from pfspark.sync.table.comparing.decisions import Decisions
 from pfspark.sync.table.delta.fallbacks import try_read
 from pfspark.sync.table.life.observation import Observation
 from pfspark.sync.table.planning.plan import Plan
-from pfspark.sync.table.rows.sizing import lazy
-
-NO_KEYS = Relation.empty(struct("key string"))
+from pfspark.sync.table.rows.sizing import NO_KEYS, lazy
 
 
 class Damage(NamedTuple):

@@ -15,7 +15,6 @@ from pfspark.rules.row_decisions import ROWS
 from pfspark.rules.row_instances import Candidates
 from pfspark.spark.data.conversion import struct
 from pfspark.spark.data.relation import Relation
-from pfspark.sync.table.comparing.lost_rows import NO_KEYS
 from pfspark.sync.table.comparing.user_changes import changed_keys
 from pfspark.sync.table.delta.fallbacks import try_read
 from pfspark.sync.table.delta.keyless import read_multiset
@@ -23,7 +22,7 @@ from pfspark.sync.table.delta.view import TableView
 from pfspark.sync.table.planning.plan import Plan
 from pfspark.sync.table.planning.situation import NUMBERS_PER_COMMIT
 from pfspark.sync.table.planning.unsent_commits import UnsentCommits, find_unsent_commits
-from pfspark.sync.table.rows.sizing import lazy
+from pfspark.sync.table.rows.sizing import NO_KEYS, lazy
 from pfspark.sync.table.state.commit_notes import CommitNote
 
 MAX_COMPARED_SPANS = 8

@@ -17,6 +17,7 @@ from pfspark.spark.execution.evaluator import FEW_ROWS, Evaluator
 from pfspark.spark.runtime.tuning import BULK_ROWS
 
 BROADCAST_KEYS = 500_000
+NO_KEYS = Relation.empty(struct("key string"))
 
 
 def lazy(frame: DataFrame, columns: str, estimated_rows: int) -> Relation:
