@@ -19,5 +19,6 @@
 | `results` | The result of a table |
 
 A *call* synchronizes each table of the schema once with the lake. The docstring of `pfspark.sync.table` defines the other shared
-terms.
+terms. The *limits* are what a site's earlier calls have allowed, which holds for a call that omits its options. A table is
+*local* if the limits keep it from replicating.
 """

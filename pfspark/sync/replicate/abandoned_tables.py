@@ -14,7 +14,7 @@ from pfspark.sync.table.remedies import Commands
 
 
 def find(site: AnyStore, folders: Mapping[str, Folder]) -> set[str]:
-    """Return the names of those of some tables that no site replicates. A site that cannot be read may replicate any."""
+    """Return the names in `folders` whose tables no site replicates. If a site cannot be read, none counts: it may use any."""
     if not folders or None in (others := [*syncs_of_others(site).values()]):
         return set()
     own = sync_health.read(site.tables.recent_snapshot(), org=site.org, store=site.name)
@@ -23,14 +23,14 @@ def find(site: AnyStore, folders: Mapping[str, Folder]) -> set[str]:
 
 
 def problem(folder: Folder, commands: Commands) -> str:
-    """Return a clause and a remedy for such a table."""
+    """Return the cause and the remedy for a table that no site replicates."""
     cause = "no site replicates it, but its rows are still in the lakes, where no deletion reaches them"
     delete = commands.of_lake("folder", "delete", folder.id, "--store", folder.store, "--org", folder.org)
     return f"{cause}. Replicate it again, or keep excluding it at all sites. To take it out of all lakes, but no table, {delete}"
 
 
 def _replicates(sync: Health, name: str, folder: Folder) -> bool:
-    """Return whether a sync is that of the table alone, or that of a schema which does not leave it out."""
-    if sync.table:
+    """Return whether a sync replicates the table `name` in `folder`, either alone or in a schema that does not exclude it."""
+    if sync.table:  # a table with a `parent` belongs to a schema, whose own health decides
         return not sync.parent and (sync.table.folder == folder.id or sync.folder.lower() == folder.path.lower())
     return sync.folder.lower() == folder.path.rpartition("/")[0].lower() and not is_excluded(sync, name)

@@ -72,7 +72,7 @@ def make_call(request: SchemaRequest, recorder: HealthRecorder, renew: Renew, re
         members = find_members(request, listed, folders.by_table, shared, catch_up, pool, result)
         catch_up.check(request.selects)
         has_tables = bool(members or result.by_table)
-        # A recorded call reserves the folder for this schema. This one is dated an hour back, so the real one replaces it.
+        # Reserve the folder for this schema by recording a placeholder call. It is dated an hour back, so that it is replaced.
         if members and recorder.health.call is None and not (options.verify or options.is_repair):
             recorder.update(call=Call(at=began - SIGN_OF_LIFE, round=0, exclude=[]))  # this holds even if the call is killed
         members = _follow_moves(request, members, shared, recorder, predecessors, result)
@@ -85,16 +85,15 @@ def make_call(request: SchemaRequest, recorder: HealthRecorder, renew: Renew, re
             limits = request.permissions.limits
             recorder.update(limits=limits)
             result.has_edits |= stored_limits.store_in_folder(request, limits, folders)
+    # If the schema did not exist and has never had tables, note whether the passes have created it (see `missing_schema`).
     if listed is None and members and (shared.parent.is_uncreated or not shared.of_tables) and not options.verify:
         recorder.update(is_uncreated=discovery.list_names(site.tables.spark, request.schema) is None)
     _warn_once(request, result, recorder.health.call)
     if options.verify and not options.dry_run:
         record_verifications(site, {**result.verified, **_verification_of_schema(request, recorder.health, result)}, began)
     elif not (options.verify or options.is_repair or options.dry_run):
-        left_out, local = (
-            _left_out(members, shared, result),
-            sorted(name for name in names if not limits.covers(name)),
-        )
+        left_out = _left_out(members, shared, result)
+        local = sorted(name for name in names if not limits.covers(name))
         call = Call(at=datetime.now(UTC), round=snapshot.row.round if options.receives else 0, left_out=left_out, local=local)
         sweeps, has_swept = sweep_after_call(request, shared, folders, recorder.health.sweeps)
         _give_sign_of_life(request, recorder, call, result, sweeps, catch_up.awaited, listed or ())
@@ -104,17 +103,17 @@ def make_call(request: SchemaRequest, recorder: HealthRecorder, renew: Renew, re
 
 
 def _describe_omissions(request: SchemaRequest, names: Collection[str]) -> str | None:
-    """Return a line about what the call would do with some tables if it were the site's first, but does not, or None."""
+    """Return a warning about what the limits of earlier calls keep this call from doing, or None if there is nothing."""
     if not (omissions := request.permissions.describe_omissions(names)):
         return None
-    ends = "To end that, name the table with --table, or pass the wider option."
-    return f"Like the earlier calls for {request.schema.shown}, this one {' and '.join(omissions)}. {ends} {request.see_tables}"
+    remedy = "To end that, name the table with --table, or pass the wider option."
+    return f"Like the earlier calls for {request.schema.shown}, this one {' and '.join(omissions)}. {remedy} {request.see_tables}"
 
 
 def _outcomes(
     request: SchemaRequest, members: Sequence[Member], shared: Shared, pool: ThreadPoolExecutor
 ) -> Iterator[tuple[Member, Outcome]]:
-    """Synchronize or verify the tables, and yield their outcomes. A group shares its reads, and the commit of its health."""
+    """Synchronize or verify the tables, and yield their outcomes. Each `GROUP` of them shares its reads and one health commit."""
     process = partial(verify_table if request.options.verify else make_pass, shared=shared)
     for first in range(0, len(members), GROUP):
         group = observe_all(shared, members[first : first + GROUP], pool)
@@ -129,7 +128,7 @@ def _left_out(members: Sequence[Member], shared: Shared, result: CallResult) -> 
 
 
 def _report_waits(request: SchemaRequest, catch_up: CatchUp, result: CallResult, *, has_tables: bool) -> None:
-    """Give a problem to each table that waits for another site and has none yet, and one to the tables that are still unknown."""
+    """Report each table that waits for another site, unless it already has a problem, and any wait for unknown tables."""
     problems = {
         name: as_problem(request.schema.show(name), f"it {wait.predicate}. {catch_up.remedy(wait, request.commands_for(name))}")
         for name, wait in catch_up.by_table.items()
@@ -188,9 +187,9 @@ def _warn_once(request: SchemaRequest, result: CallResult, last: Call | None) ->
 
 
 def _verification_of_schema(request: SchemaRequest, health: Health, result: CallResult) -> dict[str, PfsparkError | None]:
-    """Return one error that names the tables which a verification has skipped, keyed by the ID of the schema.
+    """Return the outcome to record under the schema's ID: an error that names the unverified tables, or None if all were.
 
-    Such tables must be replicated first, and may have no health of their own to show that. The error is None if there are none.
+    Such tables must be replicated first, and may have no health of their own to show that.
     """
     names = ", ".join(map(request.schema.show, sorted(result.problems)))
     message = f"Cannot verify {names} yet. {request.commands.after_usual_call()}."
@@ -223,19 +222,19 @@ def _give_sign_of_life(
     last, choices = recorder.health.call or Call(at=MIN_TIME, round=0), request.choices
     # `ignored` are the skipped names, and `unmatched` the exclusions that match nothing. `SIGN_OF_LIFE` is one hour.
     ignored = {*result.ignored, *(each for each in last.ignored if not request.selects(each.lower()))}
-    # A name that cannot be a table here stays a problem only until a call excludes it.
+    # Keep the earlier problems of unselected tables. That of a name which cannot be a table here ends when a call excludes it.
     problems = {name: each for name, each in last.problems.items() if not (request.selects(name) or name == UNKNOWN_TABLES)}
     problems = {name: each for name, each in problems.items() if choices.tables or request.schema.can_have(name)}
     problems |= {name: storable(each) for name, each in result.problems.items()}
     unmatched = {*result.unmatched, *(last.unmatched if choices.tables or not choices.exclude else ())}
     is_recent = abs(call.at - last.at) < SIGN_OF_LIFE and ignored <= {*last.ignored} and unmatched <= {*last.unmatched}
     changes = {"name": request.schema.shown, "ignored": sorted(ignored), "unmatched": sorted(unmatched), "problems": problems}
-    selection = (
+    exclusions = (
         after_limited_call(last, choices.tables, call.at) if choices.tables else after_whole_call(last, choices.exclude, call.at)
     )
-    call = call.model_copy(update=changes | selection)
+    call = call.model_copy(update=changes | exclusions)
     is_same = is_recent and problems == last.problems and sweeps == recorder.health.sweeps
-    is_same &= last.model_copy(update=selection) == last and call.local == last.local
+    is_same &= last.model_copy(update=exclusions) == last and call.local == last.local
     if not is_same:
         local = {name.lower(): name for name in listed if name.lower() in call.local}
         # The ID of a table that is gone is kept, because it may have been moved out of the schema for a while.

@@ -1,4 +1,4 @@
-"""What a call of `replicate` collects about its tables. A *problem* is a message that names a cause and a remedy."""
+"""What a call of `replicate` collects about its tables."""
 
 from __future__ import annotations
 

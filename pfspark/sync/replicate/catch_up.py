@@ -27,7 +27,7 @@ class CatchUp:
     """
 
     def __init__(self, shared: Shared, folders: Mapping[str, TableFolder], *, may_wait: bool) -> None:
-        """`folders` are those of all tables, before the call adds any replica. Without `may_wait`, nothing is awaited."""
+        """`folders` are those of all tables, before the call adds any replica. `may_wait` is False with --no-wait."""
         self._site, self.by_table = shared.site, dict[str, Wait]()
         self._is_new = not shared.of_tables or UNKNOWN_TABLES in shared.parent.awaited
         earlier = {*shared.parent.awaited}
@@ -36,6 +36,7 @@ class CatchUp:
 
     @cached_property
     def _hierarchy(self) -> Wait | None:
+        """What the site must wait for before it knows all folders, and so all tables, or None if it has caught up."""
         return self._waits([HIERARCHY]).get(HIERARCHY)
 
     @cached_property
@@ -43,24 +44,26 @@ class CatchUp:
         return {*self._site.runner.unreachable_stores(self._site.org)}
 
     def _waits(self, folders: Collection[str]) -> dict[str, Wait]:
+        """Return what each of these folders waits for, by its ID. Folders that have caught up are left out."""
         site = self._site
-        return (
-            waits(site.current(), site.org, site.name, folders, site.runner.settled_stores) if folders and self._may_wait else {}
-        )
+        if not (folders and self._may_wait):
+            return {}
+        return waits(site.current(), site.org, site.name, folders, site.runner.settled_stores)
 
     @cached_property
     def before_new_tables(self) -> Wait | None:
-        """What must arrive before a local table gets a folder, because another site may have a table of that name.
+        """The wait that must end before a local table gets a folder, if any. Another site may have a table of that name.
 
-        The first site must not wait for those that have yet to start, or sites that start together would wait for each other.
+        A site that may be the first does not wait for peers that it has never heard from. Otherwise sites that start together
+        would wait for each other.
         """
         wait = self._hierarchy
         return None if wait and wait.lag is Lag.UNHEARD and self._site.may_be_first() else wait
 
     def for_unknown_tables(self, *, has_tables: bool) -> Wait | None:
-        """Return what a new site needs before it knows all tables, or None if there is no reason to expect any more.
+        """Return the wait that must end before a new site knows all tables, or None if no more tables are expected.
 
-        A site that cannot read its peers cannot tell whether it is the first. It assumes so only if it `has_tables` to send.
+        A site that cannot reach its peers cannot tell whether it is the first. It assumes so only if it `has_tables` to send.
         """
         if not (self._is_new and self._hierarchy):
             return None
@@ -68,7 +71,7 @@ class CatchUp:
         return self._hierarchy if is_in_doubt else self.before_new_tables
 
     def check(self, selects: Callable[[str], bool]) -> None:
-        """Find what the selected tables wait for. The others stay awaited until a call selects them."""
+        """Fill `by_table` with the waits of the selected tables. The other tables stay `awaited` until a call selects them."""
         names = {self._folders[name].store.root: name for name in self._unchecked if selects(name)}
         self.by_table = {names[folder]: wait for folder, wait in self._waits(names).items()}
         self._unchecked -= {*names.values()}

@@ -27,7 +27,7 @@ def find_predecessors(
         site: The store and the folder.
         schema: The schema.
         own: The health of its sync.
-        syncs: That of all syncs of the store.
+        syncs: The health of all syncs of the store.
         names: What the schema contains now.
         commands: The user's call, for the remedies of a refusal.
 

@@ -74,7 +74,7 @@ class Schema:
         return pattern.lower().rpartition(f"{self.name}{'/' if '/' in pattern else '.'}")[2]
 
     def can_have(self, name: str) -> bool:
-        """Return whether a table of another site can be created under its name, which must not be reserved or a path."""
+        """Return whether a table of this name can be created in the schema. The name must not be reserved, hidden or a path."""
         return not (self.is_lake_table(name) or self.is_hidden(name) or (self.path is not None and "/" in name))
 
     def is_hidden(self, name: str) -> bool:

@@ -20,7 +20,7 @@ SIMILARITY = 0.8
 
 
 def misspelled_exclusions(patterns: Iterable[str], new: Collection[str], known: Collection[str]) -> dict[str, str]:
-    """Return each `new` name that resembles an excluded one which no `known` name matches, with that pattern.
+    """Map each `new` table to the excluded pattern that may misspell it: one without wildcards that matches no `known` name.
 
     >>> misspelled_exclusions(["salarys", "hr,pay/", "tmp_*", "t"], ["salaries", "pay", "tmp", "t2"], ["t"])
     {'salaries': 'salarys', 'pay': 'hr,pay/'}
@@ -31,10 +31,10 @@ def misspelled_exclusions(patterns: Iterable[str], new: Collection[str], known: 
 
 
 def ids_of_excluded(request: SchemaRequest, local: Mapping[str, str]) -> dict[str, str]:
-    """Return the Delta ID of each table that is excluded by its exact name, by which it is known after a rename.
+    """Return the Delta ID of each table that is excluded by its exact name, so that it is still recognized after a rename.
 
-    `local` maps the lower-case names of the local tables to their spelling. A pattern such as `tmp_*` names tables that are meant
-    to replicate under another name.
+    `local` maps the lower-case names of the local tables to their spelling. Tables that only a wildcard such as `tmp_*` excludes
+    are left out, because they are meant to replicate once they are renamed.
     """
     ids: dict[str, str] = {}
     for name in (each for each in local if glob.escape(each) in request.permissions.limits.exclude):

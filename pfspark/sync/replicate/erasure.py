@@ -42,25 +42,26 @@ MAX_REMOVALS = 32
 
 
 def interval(limit: timedelta | None) -> timedelta:
-    """Return the time between two sweeps. It is long, so that a batch is rewritten once for many changes.
+    """Return the time between two sweeps: as long as the erasure `limit` allows, so that one rewrite covers many changes.
 
-    It depends only on the limit, because a site does not know the history of the other lakes.
+    Two intervals, the `DELAYS` and the lake's history must fit into the limit. The longest allowed history is assumed, because a
+    site does not know that of the other lakes.
     """
     return max(MIN_INTERVAL, (limit - longest_history(limit) - DELAYS) / 2) if limit else MIN_INTERVAL
 
 
 def patience(limit: timedelta | None) -> timedelta:
-    """Return how long after a sweep a value that was superseded since is left to the keeper of its batch."""
+    """Return how long the other sites leave a superseded value to the keeper of its change set, before they prune it."""
     return 2 * interval(limit) + 3 * DAY
 
 
 def longest_history(limit: timedelta) -> timedelta:
-    """Return the longest history with which a lake can erase within a limit."""
+    """Return the longest Delta history that a lake may keep, and still erase deleted values within `limit`."""
     return min(limit - DELAYS, limit / 2)
 
 
 def default_limit(history: timedelta) -> timedelta:
-    """Return the limit of a lake with this history if nobody has set one."""
+    """Return the erasure limit that applies if nobody has set one, given how long the lake keeps its Delta `history`."""
     return max(DEFAULT_LIMIT, 2 * min(history, table_creation.MAX_HISTORY))
 
 
@@ -90,9 +91,9 @@ def store_limit(site: Site, limit: timedelta | None, commands: Commands, *, dry_
 
 
 def is_unread(store: AnyStore, round: int) -> bool:
-    """Return whether the ledger lacks a peer's confirmation of the messages up to a round. It keeps the bodies that they carry.
+    """Return whether some peer has yet to confirm this site's messages up to a `round`. Until then, their bodies must stay.
 
-    Rounds record these confirmations, and so does `maintain`, because an idle site runs no round.
+    Rounds record these confirmations in the ledger, and so does `maintain`, because an idle site runs no round.
     """
     head = store.runner.last_head()
     peers = head.hosts[store.org].peers if store.org in head.hosts else ()
@@ -101,7 +102,11 @@ def is_unread(store: AnyStore, round: int) -> bool:
 
 
 def with_removal(store: AnyStore, table: SweptTable, since: datetime, now: datetime) -> SweptTable:
-    """Return a table of which some batches have just left, whose values were superseded at `since` or later."""
+    """Return a table's sweep status with a new `Removal`, because batches have just left its folder.
+
+    `since` is the earliest time at which their values can have been superseded. Beyond `MAX_REMOVALS`, the newest removals are
+    merged into the new one.
+    """
     kept, merged = table.removals[: MAX_REMOVALS - 1], table.removals[MAX_REMOVALS - 1 :]
     since, round = min([since, *(each.since for each in merged)]), store.runner.last_snapshot().row.round
     return table.model_copy(update={"removals": [*kept, Removal(since=since, at=now, round=round, is_unread=True)]})
@@ -110,16 +115,23 @@ def with_removal(store: AnyStore, table: SweptTable, since: datetime, now: datet
 def with_folders(
     store: AnyStore, table: SweptTable, last: SweptTable, folder: str | None, superseded: Collection[str]
 ) -> SweptTable:
-    """Return a table with the folders that it has now. Any other that it had at the `last` sweep has left with its batches."""
+    """Return a table's sweep status with its present `folder` and its `superseded` ones.
+
+    Any other folder that the table had at the `last` sweep has since been deleted with its batches, which counts as a removal.
+    """
+    # For each folder of the last sweep, the earliest time at which its values can have been superseded.
     earlier = {**({last.folder: min([last.at, *last.awaited.values()])} if last.folder else {}), **last.superseded}
     if gone := [since for each, since in earlier.items() if each not in (folder, *superseded)]:
         table = with_removal(store, table, min(gone), table.at)
-    known = None if folder is None or folder.startswith("@") else folder
+    known = None if folder is None or folder.startswith("@") else folder  # "@" marks the temporary ID of a pending folder
     return table.model_copy(update={"folder": known, "superseded": {each: earlier.get(each, last.at) for each in superseded}})
 
 
 def without_future_dates(table: SweptTable, limit: timedelta | None, now: datetime) -> SweptTable:
-    """Return a table without the times of a clock that was ahead. Values of an unknown age are overdue until they have left."""
+    """Return a table's sweep status with each future time replaced, because a wrong clock has stored it.
+
+    Values whose age is thus unknown get the earliest time, so they count as overdue until they have left the lake.
+    """
 
     def known(time: datetime, otherwise: datetime) -> datetime:
         return time if time <= now + MAX_AHEAD else otherwise
@@ -136,7 +148,7 @@ def without_future_dates(table: SweptTable, limit: timedelta | None, now: dateti
 
 
 def after_reading(store: AnyStore, table: SweptTable, now: datetime) -> SweptTable:
-    """Return a table whose removals begin now if their last peer has just confirmed them."""
+    """Return a table's sweep status in which each removal that all peers have now confirmed starts its retention `now`."""
     removals = [
         each.model_copy(update={"at": now, "is_unread": False}) if each.is_unread and not is_unread(store, each.round) else each
         for each in table.removals
@@ -145,7 +157,7 @@ def after_reading(store: AnyStore, table: SweptTable, now: datetime) -> SweptTab
 
 
 def after_maintenance(store: AnyStore, table: SweptTable, evidence: Callable[[], Evidence]) -> SweptTable:
-    """Return a table with only those removals whose bodies may still be in a file of the lake."""
+    """Return a table's sweep status without the removals that all peers have confirmed and `maintain` has erased."""
 
     def remaining() -> Iterator[Removal]:
         for each in table.removals:
@@ -178,7 +190,7 @@ def delay_problem(
 
 
 def _missing_evidence(evidence: Evidence, commands: Commands) -> str:
-    """Return the rest of a message about bodies that are not known to have left the lake's files."""
+    """Return the end of the message about overdue rows: why `maintain` has not erased them, and the remedy."""
     maintain = commands.of_lake("maintain")
     if evidence.set_aside:
         cause = f", because a repair has moved files to {evidence.set_aside}"

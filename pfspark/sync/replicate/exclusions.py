@@ -23,16 +23,21 @@ def is_excluded(schema: Health, name: str) -> bool:
 
 
 def after_whole_call(last: Call, patterns: Iterable[str], now: datetime) -> dict[str, object]:
-    """Return the `exclude` and `included` of a call without `--table` that excludes these patterns."""
+    """Return the fields `exclude` and `included` to record after a call without `--table`, which excludes `patterns`.
+
+    `included` has the patterns that calls with `--table` have replicated despite the exclusions. Each expires after
+    `INCLUSION_LIFETIME`, and all are dropped when the exclusions change.
+    """
     exclude = sorted({*patterns})
     included = {pattern: at for pattern, at in last.included.items() if now - at < INCLUSION_LIFETIME}
     return {"exclude": exclude, "included": included if exclude == last.exclude else {}}
 
 
 def after_limited_call(last: Call, patterns: Iterable[str], now: datetime) -> dict[str, object]:
-    """Return the `exclude` and `included` of a call whose `--table` has these patterns.
+    """Return the fields `exclude` and `included` to record after a call whose `--table` has these `patterns`.
 
-    One job can exclude a table that another replicates. Both then leave the same values, so that their idle calls commit nothing.
+    The exclusions stay, and the patterns override them, because one job may exclude a table that another replicates. Their times
+    are renewed only every `INCLUSION_RENEWAL`, so that the idle calls of both jobs commit nothing.
     """
     renewed = {each: now for each in patterns if last.exclude and now - last.included.get(each, MIN_TIME) >= INCLUSION_RENEWAL}
     return {"exclude": last.exclude or [], "included": last.included | renewed}

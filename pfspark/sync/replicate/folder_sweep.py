@@ -42,7 +42,7 @@ class FolderSweep:
 
     Attributes:
         copies: The tables that this store has synchronized with the folder. Usually there is one.
-        limit: That of the erasure, if there is one.
+        limit: The time within which superseded values must be erased, or None if they may stay.
         last: The result of the last sweep.
     """
 
@@ -59,7 +59,7 @@ class FolderSweep:
         return self.last.awaited.get(_name(manifest), self.last.at)
 
     def is_late(self, manifest: Manifest) -> bool:
-        """Return whether the keeper of a change set has had its time."""
+        """Return whether the keeper of a change set is overdue in pruning it, so that any site may do so."""
         return self.now - self.since(manifest) >= erasure.patience(self.limit)
 
 
@@ -71,13 +71,16 @@ class _Outcome(NamedTuple):
 
 
 def _name(manifest: Manifest) -> str:
-    """Return the name of an awaited change set. It starts with the writer, and survives a merge by an earlier release."""
+    """Return the key of a change set in `SweptTable.awaited`. It starts with the writer, and survives older releases' merges."""
     return f"{manifest.writer}/{manifest.id if manifest.rewritten_by else manifest.previous}"
 
 
 @scoped
 def sweep_folder(sweep: FolderSweep) -> tuple[SweptTable | None, bool]:
-    """Sweep a folder. Return what the next sweep must know, if anything, and whether any edit was submitted."""
+    """Sweep a folder. Return its status for the next sweep, and whether any edit was submitted.
+
+    Without an erasure limit, the folder is pruned only if most of it is superseded. Otherwise the status is None.
+    """
     listing, last = sweep.listing, sweep.last
     if not (sweep.limit or _is_mostly_superseded(sweep)):
         _free_batches(sweep, ())
@@ -86,6 +89,7 @@ def sweep_folder(sweep: FolderSweep) -> tuple[SweptTable | None, bool]:
     outcomes = [_prune(sweep), _delete_generations(sweep)] if content != last.listing or last.awaited else []
     removed, awaited = [each for one in outcomes for each in one.removed], [each for one in outcomes for each in one.awaited]
     _free_batches(sweep, [*removed, *awaited])
+    # `settled` has the changes of deleted batches, so another digest shows that batches have left since the last sweep.
     deleted = digest(listing.settled) if listing.settled else ""
     if sweep.limit and (removed or deleted != last.deleted):
         last = erasure.with_removal(sweep.store, last, min([last.at, *last.awaited.values()]), sweep.now)
@@ -94,6 +98,7 @@ def sweep_folder(sweep: FolderSweep) -> tuple[SweptTable | None, bool]:
 
 
 def _is_mostly_superseded(sweep: FolderSweep) -> bool:
+    """Return whether the last state of some table here shows that the folder's superseded versions outweigh its rows."""
     states = (state for each in sweep.copies for state in each.records.states[:1])
     return any(
         each.folder.generation == sweep.listing.generation and compaction.is_mostly_superseded(sweep.listing, each)
@@ -102,9 +107,10 @@ def _is_mostly_superseded(sweep: FolderSweep) -> bool:
 
 
 def _prune(sweep: FolderSweep) -> _Outcome:
-    """Rewrite the change sets with superseded values that this store keeps, and those whose keeper is late.
+    """Prune the change sets with superseded values, if this store is their keeper or their keeper is late.
 
-    A change set behind a gap supersedes nothing while that can still be filled, because no table applies it.
+    A change set after a gap is left alone and supersedes nothing, because no table applies it. That ends when its site has lost
+    the missing changes for good.
     """
     listing = sweep.listing
     lost = listing.stores_with_lost_changes() if any(each.is_complete and not each.is_linked for each in listing.sets) else set()
@@ -122,7 +128,8 @@ def _prune(sweep: FolderSweep) -> _Outcome:
 def _delete_generations(sweep: FolderSweep) -> _Outcome:
     """Delete the change sets that a reseed has made obsolete, once the rows of the reseed have arrived.
 
-    One that the reseeding table had not seen tells its writer what the replacement discards, so it gets the keeper's time.
+    A change set that the reseeding table had not seen stays until `is_late`, because its writer needs it to find out which of its
+    edits the reseed discards.
     """
     listing, generation = sweep.listing, sweep.listing.generation
     if generation is None:
@@ -136,10 +143,11 @@ def _delete_generations(sweep: FolderSweep) -> _Outcome:
 
 
 def _free_batches(sweep: FolderSweep, leaving: Sequence[Manifest]) -> None:
-    """Store the records that are derived from a change set which the folder no longer has, or which is `leaving`.
+    """Store the records for which a base stands in, if that base has left the folder or is `leaving`.
 
-    They would otherwise keep its batches in the lake until the table's next pass, which an excluded table never gets. Storing
-    them also removes the earlier states, in whose notices an earlier release has quoted rows.
+    The records would otherwise keep its batches in the lake until the table's next pass, which an excluded table never gets. This
+    also deletes outdated states, in whose notices an earlier release may have quoted rows. Raise UnresolvedError if a sync of the
+    table is running or was interrupted.
     """
     staying = [each for each in sweep.listing.complete if each not in leaving]
     for records, table in sweep.copies:
@@ -155,7 +163,7 @@ def _free_batches(sweep: FolderSweep, leaving: Sequence[Manifest]) -> None:
 
 
 def _has_outdated_quotes(records: Records) -> bool:
-    """Return whether some state of a table has one of the `_QUOTES`, but its present one has none."""
+    """Return whether an earlier state of a table quotes row values in a notice, and the present state does not."""
     if not records.states or _QUOTES.search(stored_states.to_json(records.states[0])):
         return False
     states = records.stored.where(lambda column: (column("pair") == records.pair) & (column("state") > ""))

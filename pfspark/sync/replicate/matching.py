@@ -58,11 +58,13 @@ def find_members(
     receives = any(options.refill or request.permissions.of(name).options.receives for name in folders)
     if listed is None and receives and not (options.dry_run or options.verify):
         discovery.create_schema(site.tables.spark, schema)
-    unpaired = [name for name in local if name not in folders and request.permissions.of(name).options.sends]
-    unpaired = _without_misspelled(request, unpaired, names, last, result)
-    excluded = {id: name for name, id in last.local_ids.items() if not request.permissions.limits.covers(name)} if last else {}
-    examined = zip(unpaired, pool.map(lambda name: _examine(request, local[name], excluded, result), unpaired), strict=True)
-    new = {name: rows for name, rows in examined if rows is not None}
+    without_folder = [name for name in local if name not in folders and request.permissions.of(name).options.sends]
+    without_folder = _without_misspelled(request, without_folder, names, last, result)
+    excluded_ids = (
+        {id: name for name, id in last.local_ids.items() if not request.permissions.limits.covers(name)} if last else {}
+    )
+    row_counts = pool.map(lambda name: _examine(request, local[name], excluded_ids, result), without_folder)
+    new = {name: rows for name, rows in zip(without_folder, row_counts, strict=True) if rows is not None}
     if _add_folders(request, new, folders, shared, catch_up, result):
         folders, result.has_edits = _selected(request, site.read_folders().by_table), True
     # A directory that was dropped keeps the letter case under which it has records.
@@ -150,7 +152,10 @@ def _unmatched_exclusions(request: SchemaRequest, names: Iterable[str]) -> dict[
 def _without_misspelled(
     request: SchemaRequest, new: Sequence[str], names: Collection[str], last: Call | None, result: CallResult
 ) -> list[str]:
-    """Return the `new` tables that may start. One that an exclusion may misspell gets a problem, until a call names it."""
+    """Return the `new` tables, except those whose name an exclusion seems to misspell.
+
+    Each of the latter gets a problem in `result` instead of being sent, until a call names it with --table or excludes it.
+    """
     unnamed = [name for name in new if not request.permissions.names_exactly(name)]
     patterns = [each.lower() for each in (*request.options.exclude, *(last.unmatched if last else ()))]
     misspelled = misspelled_exclusions(sorted({*map(request.schema.unqualified, patterns)}), unnamed, names)
@@ -165,7 +170,8 @@ def _examine(request: SchemaRequest, name: str, excluded: Mapping[str, str], res
     """Check whether a name in the schema that has no folder yet is a Delta table that can be replicated.
 
     If so, return its row count in a dry run, and 0 otherwise. If not, or if it cannot be read, note the reason in `result` and
-    return None. `excluded` has the former name of each Delta ID that stays local unless the call names it.
+    return None. `excluded` maps the Delta IDs of excluded tables to their former names. Such a table stays local after a rename,
+    unless the call names it.
     """
     shown = request.schema.show(name)
     try:

@@ -1,7 +1,4 @@
-"""One table within a call of `replicate`: its share of the lake's reads, its recorded pass and its result.
-
-If two sites create a folder for the same table, one folder *supersedes* the other, and the table moves to it.
-"""
+"""One table within a call of `replicate`: its share of the lake's reads, its recorded pass and its result."""
 
 from __future__ import annotations
 
@@ -141,10 +138,10 @@ def observe_all(shared: Shared, members: Sequence[Member], pool: ThreadPoolExecu
     site = shared.site
     lookup, evaluator = site.current(), Evaluator(site.tables.session, site.runner.materializer)
     records = read_all_records(site.tables, evaluator, [each.request.pair for each in members])
-    of_tables = [each.request for each in members]
+    table_requests = [each.request for each in members]
     expected = (each for each in members if _is_expected(records[each.request.pair], shared.known.get(each.sync_id)))
     histories = _read_histories(site, [each.request.name.sql for each in expected], pool)
-    found = pool.map(lambda each: _try_to_observe_table(each, records[each.pair], histories.get(each.name.sql)), of_tables)
+    found = pool.map(lambda each: _try_to_observe_table(each, records[each.pair], histories.get(each.name.sql)), table_requests)
     tables = {member.name: each for member, each in zip(members, found, strict=True) if each}
     positions = [
         position_of(Attempt.first(each.request), tables[each.name][1].state, each.folder)
@@ -159,7 +156,7 @@ def observe_all(shared: Shared, members: Sequence[Member], pool: ThreadPoolExecu
         """Combine what was read about one table with its folder's listing, or return None if its pass must read them again."""
         table, progress = tables[member.name]
         try:
-            # A reseed starts a new generation of change sets. Use the later of the folder's generation and the table's.
+            # Use the later of the folder's generation and the table's.
             listing = contents.listing(member.folder).at_least(progress.state.folder.generation if progress.state else None)
         except PfsparkError as error:
             logger.info("Leaving the folder of %s to its pass: %s", member.name, error)
@@ -268,12 +265,11 @@ def make_pass(member: Member, shared: Shared) -> Outcome:
         logger.info("%s", advice)
     if not request.options.dry_run:
         Activity().log({request.store.root_path: counts}, "row")
-    # The table is no longer replicated, so it keeps no health and has no result.
     is_declined = bool(logs and logs[-1].is_declined and not request.options.dry_run)
     if is_declined:
         logger.warning("%s", " ".join(notices))
         has_edits |= _leave_former_folders(member, shared, former)
-    if is_declined or (logs and logs[-1].is_gone):
+    if is_declined or (logs and logs[-1].is_gone):  # the table is no longer replicated, so it keeps no health and has no result
         if member.sync_id in shared.known and not request.options.dry_run:
             forget(request.store.tables, recorder.health)
         shared.pending.rows.pop(member.sync_id, None)
@@ -311,9 +307,8 @@ def _must_wait_for_first_rows(observed: Observation) -> bool:
     synchronized before, or with `--no-wait`, a reseed or a refill.
     """
     options = observed.options
-    return bool(observed.table and options.wait) and not (
-        observed.listing.all_sets or observed.state or options.reseed or options.refill
-    )
+    may_start = observed.listing.all_sets or observed.state or options.reseed or options.refill
+    return bool(observed.table and options.wait) and not may_start
 
 
 def _waiting_for_first_rows(member: Member) -> Notice:

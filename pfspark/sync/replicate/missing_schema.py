@@ -12,7 +12,7 @@ from pfspark.sync.table.state.records import read_all_records
 
 
 def may_have_existed(shared: Shared) -> bool:
-    """Return whether a schema that does not exist now may have had tables, so that it must not be created unasked."""
+    """Return whether a missing schema may have had tables. It may then only be unmounted, and must not be created unasked."""
     if not (shared.of_tables and shared.parent.is_uncreated):
         return bool(shared.of_tables)
     # A call may have written tables, and have been killed before it could record that the schema exists.

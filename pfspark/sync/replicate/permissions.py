@@ -17,7 +17,7 @@ from pfspark.sync.control.options import Options
 
 @dataclass(frozen=True)
 class Choices:
-    """The options for whose omission the limits stand in. Each is empty or None if omitted. Names and patterns are lower case."""
+    """The options that the user has given, with lower-case names. An omitted one is empty or None, and the limits replace it."""
 
     tables: tuple[str, ...] = ()
     exclude: frozenset[str] = frozenset()
@@ -33,7 +33,7 @@ class Choices:
         return (not self.tables or matches_any(name, self.tables)) and not matches_any(name, self.exclude)
 
     def instead_of(self, usual: Grant) -> Grant:
-        """Return the `usual` grant with each of these options that is given, up to the defaults."""
+        """Return the `usual` grant, overridden by each option that is given. `max_delete` is capped at its default."""
         return Grant(
             direction=self.direction or usual.direction,
             delete=usual.delete if self.delete is None else self.delete,
@@ -65,7 +65,7 @@ class Permissions:
     Attributes:
         options: The call's options, with the defaults for those that it omits.
         limits: The limits, including what this call adds to them.
-        keyed: The tables that have used the key which an earlier call has given them, or have failed with it.
+        keyed: The tables that have had a pass or a failure, so that the key of an earlier call is not passed to them again.
     """
 
     choices: Choices
@@ -81,52 +81,60 @@ class Permissions:
         """Return what the call may do with a table. Raise UsageError if that does not allow the repair which it asks for."""
         usual, choices, earlier_key = self.limits.grant_for(name), self.choices, self.limits.keys.get(name)
         grant = choices.instead_of(usual)
+        # A grant is capped at the default, so at that cap the call's own option holds, which may be higher or omitted.
         max_delete = grant.max_delete if grant.max_delete < MAX_SYNC_DELETIONS else choices.max_delete
         options = replace(self.options, direction=grant.direction, delete=grant.delete, max_delete=max_delete)
         key = choices.keys.get(name, None if name in self.keyed else earlier_key)
         return Permission(options, usual, key, is_keyless=earlier_key == ())
 
     def names_exactly(self, name: str) -> bool:
-        """Return whether the call has a table's very name in `--table`."""
+        """Return whether `--table` has this table's exact name, and not only a wildcard that matches it."""
         return name in map(_exact_name, self.choices.tables)
 
     def without(self, names: Collection[str]) -> Permissions:
-        """Return the permissions under which some tables that have never replicated stay local."""
+        """Return these permissions with some tables excluded from later calls. The tables must never have replicated."""
         exclusion = Choices(exclude=frozenset(map(glob.escape, names)))
         limits = after_call(self.limits, exclusion, ())
         return replace(self, limits=limits.model_copy(update={"started": [each for each in limits.started if each not in names]}))
 
     def describe_omissions(self, names: Collection[str]) -> list[str]:
-        """Return a phrase for each thing that only the limits keep the call from doing, given the names of all tables."""
+        """Return phrases for what the limits of earlier calls impose on this one: the tables left out, and the options kept."""
         chosen = sorted(filter(self.choices.selects, names))
         local = [name for name in chosen if not self.limits.covers(name)]
         given = self.choices.instead_of(Grant()).options
         grants = (self.choices.instead_of(self.limits.grant_for(name)) for name in chosen if name not in local)
-        options = dict.fromkeys(option for grant in grants for option in grant.options if option not in given)
-        return [*([f"leaves out {', '.join(local)}"] if local else []), *([f"keeps {' '.join(options)}"] if options else [])]
+        kept_options = dict.fromkeys(option for grant in grants for option in grant.options if option not in given)
+        return [
+            *([f"leaves out {', '.join(local)}"] if local else []),
+            *([f"keeps {' '.join(kept_options)}"] if kept_options else []),
+        ]
 
 
 def after_call(limits: CallLimits, choices: Choices, replicated: Collection[str]) -> CallLimits:
-    """Return the limits that hold from a call on. `replicated` has the tables that this site has replicated before it."""
+    """Return the limits as updated by a call with these `choices`. `replicated` has the tables that have had a pass here.
+
+    Grants only widen, and exclusions and keys accumulate. A table that the call names, or that already replicates, is listed as
+    `started` if the new limits would otherwise leave it out.
+    """
     grants = dict(limits.grants)
     for pattern in choices.tables or [*limits.grants] or [ALL_TABLES]:
         name = _exact_name(pattern)
         usual = limits.grant_for(name or pattern)
         grant = choices.instead_of(usual)
         if choices.tables and name and not limits.covers(name) and matches_any(name, limits.exclude):
+            # The call starts an excluded table, which gets its own grant. After a refill, it only receives ("push").
             grants[pattern] = grant.model_copy(update={"direction": "push"}) if choices.is_refill else grant
         elif not matches_any(pattern, limits.grants):
             grants[pattern] = grant
-        elif grant | usual != usual:
+        elif grant | usual != usual:  # the call allows more than the earlier ones
             grants[pattern] = grant | usual
     exclude, keys = sorted({*limits.exclude, *choices.exclude}), {**limits.keys, **choices.keys}
     updated = CallLimits(grants=grants, exclude=exclude, keys=keys)
-    # A pattern that is repeated must not undo a start, or two jobs would keep changing the limits.
+    # Only a new exclusion undoes a start. If a repeated one did, two jobs would keep changing the limits.
     kept = (name for name in limits.started if not matches_any(name, choices.exclude - {*limits.exclude}))
     named = (name for name in map(_exact_name, choices.tables) if name and choices.selects(name))
-    return updated.model_copy(
-        update={"started": sorted({each for each in (*kept, *named, *replicated) if not updated.covers(each)})}
-    )
+    started = sorted({each for each in (*kept, *named, *replicated) if not updated.covers(each)})
+    return updated.model_copy(update={"started": started})
 
 
 def _exact_name(pattern: str) -> str | None:

@@ -29,6 +29,8 @@ def sweep_after_call(request: SchemaRequest, shared: Shared, folders: SchemaFold
 
 @dataclass(frozen=True)
 class _Schema:
+    """The tables of a schema as a `SweptSync`."""
+
     request: SchemaRequest
     shared: Shared
 
@@ -47,10 +49,10 @@ class _Schema:
         return self.request.schema.show(name), self.request.commands_for(name)
 
     def delete_superseded(self) -> bool:
-        """Delete the superseded folders that this store has filled from a table which it still has.
+        """Delete this store's superseded folders whose table still exists here, and return whether there were any.
 
-        A pass does so once the table has moved, but the table may be excluded, or its first pass held. No pass reads such a
-        folder again. The table's former records stay, because they tell its first pass what its users have changed.
+        A pass normally does so after the table has moved to the winning folder, but the table may be excluded, or its first pass
+        held. The table's former records stay, because they tell its first pass what its users have changed.
         """
         site = self.request.site
         with site.new_pass():
@@ -61,6 +63,7 @@ class _Schema:
         return bool(spare)
 
     def _has_former_table(self, name: str, present: TableFolder) -> bool:
+        """Return whether the table that was synchronized with another folder than its `present` one still exists."""
         of_table = (each for each in self.shared.of_tables if self.request.schema.name_in(each.target).lower() == name)
         return any(self._exists(each) for each in of_table if each.id != sync_id(present.store, each.target))
 

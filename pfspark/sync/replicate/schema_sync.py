@@ -1,6 +1,6 @@
 """Run `replicate`: one call between two flushes, or calls until it is interrupted.
 
-A *round* exchanges messages with the other sites, and a *flush* runs rounds that send without waiting. A *watch* repeats calls.
+A *flush* runs rounds that send without waiting.
 """
 
 from __future__ import annotations
@@ -46,10 +46,11 @@ def replicate(request: SchemaRequest, reports: Reports, on_pass: OnPass, *, runs
     `on_pass` receives the results of each call. Without `runs_rounds`, a single call exchanges nothing with other sites.
     """
     site, options, target = request.site, request.options, request.schema.target
-    if (results := _delegate(*_find_sync(request), reports) if options.is_repair else None) is None:
+    results = _delegate(*_find_sync(request), reports) if options.is_repair else None
+    if results is None:
         is_read_only = options.dry_run or request.options.verify
-        scope = {"org": site.org, "store": site.name, "endpoint": target}
-        with nullcontext(lambda: None) if is_read_only else exclusive(site.tables, scope, is_deferred=True) as renew:
+        lock_name = {"org": site.org, "store": site.name, "endpoint": target}
+        with nullcontext(lambda: None) if is_read_only else exclusive(site.tables, lock_name, is_deferred=True) as renew:
             request, health = _find_sync(request)
             recorder = HealthRecorder(site.tables, health, options)
             if options.watch:
@@ -66,10 +67,10 @@ def replicate(request: SchemaRequest, reports: Reports, on_pass: OnPass, *, runs
 
 
 def _find_sync(request: SchemaRequest) -> tuple[SchemaRequest, Health]:
-    """Return the health of the schema's sync, and the request for the folder of the earlier calls if it names none.
+    """Return the request and the health of the schema's sync. A request without --folder gets the folder of earlier calls.
 
     Raises:
-        UsageError: If it names none, and these calls have used several others.
+        UsageError: If the request names no folder, and the earlier calls have used several other than the default.
     """
     site, target = request.site, request.schema.target
     if (health := read_health(site, target)) or request.names_folder:
@@ -80,11 +81,9 @@ def _find_sync(request: SchemaRequest) -> tuple[SchemaRequest, Health]:
     if len(earlier) > 1:
         folders = " and ".join(each.folder for each in earlier)
         raise UsageError(f"Schema {request.schema.shown} is replicated through {folders}. Name one of them with --folder.")
-    return (
-        (replace(request, site=site.at(earlier[0].folder)), earlier[0])
-        if earlier
-        else (request, new_health(site, target, target))
-    )
+    if earlier:
+        return replace(request, site=site.at(earlier[0].folder)), earlier[0]
+    return request, new_health(site, target, target)
 
 
 def _call_once(
@@ -124,7 +123,7 @@ def _recorded_call(request: SchemaRequest, recorder: HealthRecorder, renew: Rene
                 raise RefusedError(problem)
             return make_call(request, recorder, renew, reports)
     except OtherFolderError:
-        # The calls of a rejoined site have recorded the default folder while they waited for the others.
+        # Forget the health for the wrong, default folder, which a rejoined site has stored while it waited for the others.
         if recorder.health.row_at and not (request.options.verify or request.options.dry_run):
             forget(request.site.tables, recorder.health)
         raise
@@ -196,7 +195,7 @@ class _WatchedSchema:
 
     def check_requests(self) -> bool:
         """Return False: the watch loop need not look for an administrator's requests, because each call reads them."""
-        return False  # each call reads them
+        return False
 
     def run(self, reports: Reports, _deferred: Deferred) -> Outcome:
         """Make one call, report its problems and results, and set the time of the next one."""

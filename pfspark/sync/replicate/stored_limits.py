@@ -39,7 +39,7 @@ class OtherFolderError(RefusedError):
 
 
 class _InFolder(CallLimits, frozen=True):
-    """The limits that a folder has. `schema_id` is a digest of the schema's name, by which that finds its folder again."""
+    """The limits as a folder stores them. `schema_id` is a digest of the schema's name, by which a call finds the folder."""
 
     schema_id: str = ""
 
@@ -47,7 +47,10 @@ class _InFolder(CallLimits, frozen=True):
 def find_permissions(
     request: SchemaRequest, shared: Shared, predecessors: Sequence[Health], folders: SchemaFolders, listed: Sequence[str]
 ) -> Permissions:
-    """Return what a call may do. `predecessors` are the schema's former locations, and `listed` has the names in it."""
+    """Return what a call may do, given its options and the limits that the schema's health and its folder have stored.
+
+    `predecessors` are the schema's former locations, and `listed` has the names in the schema.
+    """
     schemas = [shared.parent, *predecessors]
     of_tables = (each for each in shared.known.values() if each.parent in {one.id for one in schemas})
     # A table that is moving to another folder has a health for each. One with a pass comes last, and so counts.
@@ -56,7 +59,8 @@ def find_permissions(
     replicated = {name for name, each in tables.items() if each.table and each.table.passed_at}
     in_folders = [*map(_parsed, folders.limits)]
     recorded = [each.limits or _derived(request, each.call, tables, listed) for each in schemas if each.limits or each.call]
-    # The calls of a rejoined site that have waited for the folder could not obey its limits, so they must not widen them.
+    # The first limits supply the grants. A site without tables may have rejoined, and made calls before the folder's limits
+    # arrived. Those calls must not widen them, so the folder's limits then come first.
     found = [*recorded, *in_folders] if tables else [*in_folders, *recorded]
     if not (tables or in_folders):
         found += _of_other_folders(request, shared, is_new=not recorded)
@@ -66,7 +70,7 @@ def find_permissions(
 
 
 def _of_other_folders(request: SchemaRequest, shared: Shared, *, is_new: bool) -> list[CallLimits]:
-    """Return the limits under which a schema without replicated tables has used other folders, if it `is_new` to this one.
+    """Return the limits that the schema has had in other folders, if it `is_new` to this folder, and otherwise none.
 
     Raises:
         OtherFolderError: If the call names no folder, and this lake has forgotten the one that its earlier calls have used.
@@ -84,7 +88,10 @@ def _of_other_folders(request: SchemaRequest, shared: Shared, *, is_new: bool) -
 
 
 def store_in_folder(request: SchemaRequest, limits: CallLimits, folders: SchemaFolders) -> bool:
-    """Give the schema's folder a site's limits, unless it has them or none is needed. Return whether it has got them."""
+    """Store this site's limits in the schema's folder, and return whether that has submitted an edit.
+
+    Nothing is stored if the folder has them already, or if it is the default folder and has never needed any limits.
+    """
     site = request.site
     stored = _InFolder(
         grants=limits.grants, exclude=limits.exclude, started=limits.started, schema_id=digest(request.schema.target)
@@ -104,19 +111,23 @@ def _parsed(text: str) -> _InFolder:
 
 
 def _merged(found: Sequence[CallLimits]) -> CallLimits:
-    """Return the first of some limits, with the exclusions of all. A lake that was restored may lack the later ones."""
+    """Combine limits. The first supply the grants, and win where keys differ.
+
+    The excluded and the started tables of all are united, because a lake that was restored may lack the latest ones.
+    """
     exclude, started = (sorted({name for each in found for name in getattr(each, field)}) for field in ("exclude", "started"))
     keys = {name: key for each in reversed(found) for name, key in each.keys.items()}
     return CallLimits(grants=found[0].grants if found else {}, exclude=exclude, started=started, keys=keys)
 
 
 def _derived(request: SchemaRequest, call: Call | None, tables: Mapping[str, Health], listed: Sequence[str]) -> CallLimits:
-    """Return the limits of a release that has recorded only its last `call`, and the health and state of its `tables`."""
+    """Reconstruct the limits of a release that stored none, from its last `call` and the health and states of its `tables`.
+
+    A table that existed at that call, but was neither replicated nor reported, stays left out.
+    """
     assert call is not None
-    exclude, grant = (
-        [each.lower() for each in call.exclude or ()],
-        _derived_grant(request, tables.values(), is_certain=call.exclude is not None),
-    )
+    exclude = [each.lower() for each in call.exclude or ()]
+    grant = _derived_grant(request, tables.values(), is_certain=call.exclude is not None)
     known = {*tables, *map(str.lower, call.ignored), *call.problems}
     unknown = (name for name in listed if name.lower() not in known and not matches_any(name.lower(), exclude))
     left_out = [name.lower() for name in unknown if request.schema.can_have(name) and _existed_at(request, name, call.at)]
@@ -128,7 +139,7 @@ def _derived(request: SchemaRequest, call: Call | None, tables: Mapping[str, Hea
 
 
 def _existed_at(request: SchemaRequest, name: str, at: datetime) -> bool:
-    """Return whether a name is that of a Delta table with a commit from before a time. One that cannot be read counts."""
+    """Return whether the Delta table `name` existed before the time `at`. If it cannot be read, assume that it did."""
     try:
         with reporting_failures(f"Table {request.schema.show(name)} cannot be read"):
             table = TableView.find(request.site.tables.spark, request.schema.table(name))
@@ -139,20 +150,25 @@ def _existed_at(request: SchemaRequest, name: str, at: datetime) -> bool:
 
 
 def _derived_grant(request: SchemaRequest, tables: Collection[Health], *, is_certain: bool) -> Grant | None:
-    """Return the most that the passes over some tables were allowed to do, or None if none has stored a state.
+    """Reconstruct the most that earlier passes over these tables were allowed to do, or return None if none has a state.
 
-    Unless it `is_certain` that their release has recorded `State.sends_deletions`, they may have been allowed anything.
+    `is_certain` says that their release has recorded `sends_deletions`. If not, and if the options of no pass can be recovered
+    either, they are assumed to have sent everything. "push" means only receiving, and "pull" only sending.
     """
     site, facts = request.site, {each.table.pair: each.table for each in tables if each.table}
     evaluator = Evaluator(site.tables.session, site.runner.materializer)
     records = read_all_records(site.tables, evaluator, [*facts]) if facts else {}
     if not (states := [state for each in records.values() for state in each.states[:1] if not state.is_retired]):
         return None
-    known = [each for state in states if (each := _last_options(state.summary, request.options.max_delete))]
-    is_unlimited = any(each.summary.sends_deletions for each in states) or not (known or is_certain)
-    sends = is_unlimited or any(each.sends for each in known) or any(each.folder.writer in each.folder.cursors for each in states)
+    last_options = [each for state in states if (each := _last_options(state.summary, request.options.max_delete))]
+    is_unlimited = any(each.summary.sends_deletions for each in states) or not (last_options or is_certain)
+    sends = (
+        is_unlimited
+        or any(each.sends for each in last_options)
+        or any(each.folder.writer in each.folder.cursors for each in states)
+    )
     # A refill removes rows whatever the options are, so at a site that sends only the passes that send count.
-    delete = is_unlimited or any(each.delete and (each.sends or not sends) for each in known)
+    delete = is_unlimited or any(each.delete and (each.sends or not sends) for each in last_options)
     receives = any(each.round is not None for each in facts.values())
     return Grant(direction="push" if not sends else "both" if receives else "pull", delete=delete)
 
@@ -163,7 +179,10 @@ class _LastOptions(NamedTuple):
 
 
 def _last_options(summary: PassSummary, max_delete: int | None) -> _LastOptions | None:
-    """Return the options of a table's last pass, of which its state has a digest, or None if it had another `max_delete`."""
+    """Recover the options of a table's last pass, by trying all combinations against its stored `Plan.options_digest`.
+
+    Return None if none matches, as when that pass had another `max_delete`.
+    """
     flags = True, False
     for sends, writes, delete, limit, reset, only_inserts in product(flags, flags, flags, {None, max_delete}, flags, flags):
         if summary.options == digest(sends, writes, delete, limit, reset, only_inserts):

@@ -84,8 +84,9 @@ class Sweeper:
         declared = min((each for each in settings if each), default=None)
         limit = declared or (None if False in settings else erasure.DEFAULT_LIMIT)
         limit_s, interval = int(limit.total_seconds()) if limit else None, erasure.interval(limit)
-        if last is None or last.limit_s != limit_s:
-            tables, is_urgent = last.by_table if last and last.limit_s and limit else {}, limit and (declared or last)
+        if last is None or last.limit_s != limit_s:  # start a new schedule
+            tables = last.by_table if last and last.limit_s and limit else {}
+            is_urgent = limit and (declared or last)  # a limit that a user has set or changed takes effect at once
             last = Sweeps(due_at=now if is_urgent else now + interval, at=now, limit_s=limit_s, by_table=tables)
         last = _as_known(last, folders, limit, now)
         # A sweep that is due too far ahead was scheduled by a wrong clock. One on a rolled-back lake would reuse change numbers.
@@ -95,7 +96,7 @@ class Sweeper:
         return self._check(sweeps, folders, declared, now, is_swept=is_due) if limit else sweeps, has_edits
 
     def _sweep(self, last: Sweeps, limit: timedelta | None, now: datetime) -> tuple[Sweeps, bool]:
-        """Sweep each folder. One that fails does not stop the others."""
+        """Sweep each folder, and return the new status and whether any edit was submitted. A failure affects only its table."""
         self.renew()
         has_edits, unswept = self.sync.delete_superseded(), _unswept(last, limit, now)
         with self.site.new_pass():
@@ -130,7 +131,7 @@ class Sweeper:
         return last.model_copy(update=updates), has_edits
 
     def _without_folders(self, last: Sweeps, names: Collection[str], now: datetime) -> Iterator[tuple[str, SweptTable]]:
-        """Yield the tables that have lost their folders, for as long as their rows may be in the lake's files."""
+        """Yield the name and status of each table whose folder is gone, for as long as its rows may be in the lake's files."""
         for name, earlier in last.by_table.items():
             if name not in names and (earlier.folder or earlier.superseded or earlier.removals):
                 yield name, erasure.with_folders(self.site, SweptTable(at=now, removals=earlier.removals), earlier, None, ())
@@ -159,7 +160,11 @@ class Sweeper:
     def _check(
         self, sweeps: Sweeps, folders: Mapping[str, SweptFolder], declared: timedelta | None, now: datetime, *, is_swept: bool
     ) -> Sweeps:
-        """Forget the removals that maintenance has completed, and note the tables whose erasure is overdue."""
+        """Return the status without the removals that maintenance has completed, and with each table's erasure problem.
+
+        A problem is a failed sweep, a table that no site replicates, or an overdue erasure. The last is looked for only if a user
+        has `declared` a limit, a sweep has just run, or some value is older than the limit.
+        """
         tables = {name: erasure.after_reading(self.site, each, now) for name, each in sweeps.by_table.items()}
         left_out = {name: each.folder for name, each in folders.items() if each.is_left_out}
         suspects = {name: left_out[name] for name, each in tables.items() if each.is_abandoned and name in left_out}
@@ -193,12 +198,15 @@ class Sweeper:
 
 
 def _unswept(last: Sweeps, limit: timedelta | None, now: datetime) -> SweptTable:
-    """Return what is known about a table that no sweep has seen."""
+    """Return the initial status of a table that no sweep has seen. Its values count from the sync's last sweep or first call."""
     return erasure.without_future_dates(SweptTable(at=last.at or now), limit, now)
 
 
 def _as_known(last: Sweeps, folders: Mapping[str, SweptFolder], limit: timedelta | None, now: datetime) -> Sweeps:
-    """Return the sweeps without future dates, and with each superseded folder, which may be gone before the next one."""
+    """Return the `last` status without future dates, and with the tables' present superseded folders added.
+
+    These are noted on every call, because they may be deleted before the next sweep sees them.
+    """
     tables = {name: erasure.without_future_dates(each, limit, now) for name, each in last.by_table.items()}
     for name, each in folders.items():
         if each.superseded and limit:
@@ -208,11 +216,13 @@ def _as_known(last: Sweeps, folders: Mapping[str, SweptFolder], limit: timedelta
 
 
 def _has_lost_folder(last: Sweeps, folders: Mapping[str, SweptFolder]) -> bool:
-    """Return whether an overdue table has lost a superseded folder, whose deletion is the remedy for its problem."""
+    """Return whether a superseded folder of an overdue table was deleted, so that a sweep now may end its problem.
+
+    After a failed sweep, the result is False, so that the retry keeps to its schedule.
+    """
     known = ((name, each) for name, table in last.by_table.items() if name in last.overdue for each in table.superseded)
-    return any(name not in folders or each not in folders[name].superseded for name, each in known) and not any(
-        each.failure for each in last.by_table.values()
-    )
+    is_any_gone = any(name not in folders or each not in folders[name].superseded for name, each in known)
+    return is_any_gone and not any(each.failure for each in last.by_table.values())
 
 
 def _position(folder: Folder, copies: Sequence[Copy]) -> Position:
@@ -221,14 +231,14 @@ def _position(folder: Folder, copies: Sequence[Copy]) -> Position:
 
 
 def _needs_folder(copy: Copy, listing: Listing) -> bool:
-    """Return whether records are those of a listing's store, and are derived from a change set that was sent to its folder."""
+    """Return whether a forgotten copy's records belong to the listing's store, and have their base in the listed folder."""
     writers = {*(each.manifest.writer for each in listing.all_sets), *(listing.generation.seen if listing.generation else ())}
     stores = [generations.store_of(each.folder.writer) for each in copy.records.states[:1]]
     return listing.folder.store in stores and copy.records.need_any_of(writers)
 
 
 def _next_sweep(tables: Collection[SweptTable], limit: timedelta | None, now: datetime) -> datetime:
-    """Return the time of the next sweep, which is early if one has failed or the time of a keeper ends."""
+    """Return the time of the next sweep. It comes early after a failure, or when the `patience` with some keeper ends."""
     ends = (since + erasure.patience(limit) for each in tables for since in each.awaited.values())
     regular = now + (erasure.RETRY_INTERVAL if any(each.failure for each in tables) else erasure.interval(limit))
     return min([regular, *(each for each in ends if each > now)])

@@ -23,6 +23,8 @@ def sweep_after_pass(request: Request, last: Sweeps | None, renew: Renew) -> tup
 
 @dataclass(frozen=True)
 class _OnlyFolder:
+    """The one table of `sync_table` as a `SweptSync`. It has no superseded folders."""
+
     request: Request
 
     def read(self) -> dict[str, SweptFolder]:

@@ -11,7 +11,7 @@ from pfspark.sync.table.request import Request
 
 
 class UneditedCopy(NamedTuple):
-    """A `commit` at which a table had only rows that other `stores` have sent to a folder which is now superseded."""
+    """A table that, at `commit`, had only rows which other `stores` have sent to a folder that is now superseded."""
 
     commit: Commit
     stores: frozenset[str]
@@ -56,7 +56,7 @@ class Attempt:
         return replace(self, options=replace(self.options, reseed=True, is_requested=True))
 
     def checking_write(self) -> Attempt:
-        """Return the attempt that looks at the result of this one's write. It must not repeat a reset or a refill."""
+        """Return the attempt that follows a write with an unexpected result. It must not repeat a reset or a refill."""
         if self.options.reset:  # nor may it delete what the reset has spared
             return replace(self, options=replace(self.options, reset=False, delete=False))
         return replace(self, options=replace(self.options, refill=False, direction="receive")) if self.options.refill else self

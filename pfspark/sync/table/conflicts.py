@@ -39,8 +39,8 @@ class Conflicts:
 
     Attributes:
         schema: The portable schema of its rows.
-        reader: Its change sets, or none if it has no conflicts.
-        versions: Their versions without values.
+        reader: Reads the folder's change sets. It is empty if there are no conflicts.
+        versions: The versions in these change sets, without values.
         losers: The `row_versions.IDENTITY` of each losing version, materialized.
     """
 
@@ -61,7 +61,7 @@ class Conflicts:
         return self.listing.lookup.evaluator.run(row_versions.heads_of(self.versions.node, keys=self.losers.node))
 
     def rows_of(self, keys: Relation) -> DataFrame:
-        """Return the row that a table shows for the winner of some `CONTESTED` keys, and whether that `is_deleted`."""
+        """Return the values of the winning version of each of some `CONTESTED` keys. `is_deleted` marks a winning deletion."""
         evaluator, versions, names = self.listing.lookup.evaluator, self.reader.with_values(), columns.value_names(self.schema)
         live = composed_rows(
             evaluator.spark, evaluator.run(row_versions.live_heads(keys.node, with_losers=True)), versions, self.schema
@@ -71,7 +71,7 @@ class Conflicts:
         return live.select("key", *names, F.lit(False).alias("is_deleted")).union(deleted.select("key", *names, F.lit(True)))
 
     def listed(self, *, with_winners: bool) -> DataFrame:
-        """Return the losing versions as `Lake.table_conflicts` does."""
+        """Return the losing versions in the columns of `Lake.table_conflicts`, optionally each with its winner."""
         evaluator, described = self.listing.lookup.evaluator, self._described(with_winners=with_winners).drop(_SELECTED)
         if self.losers.is_empty:
             return described
@@ -80,7 +80,7 @@ class Conflicts:
         return evaluator.user_dataframe(evaluator.move_to_executors(Relation.lazy(evaluator.sized_dataframe(plan))))
 
     def selected(self, condition: str | None) -> Relation:
-        """Return the `SELECTED` versions whose `listed` row meets an SQL condition. Raise UsageError if that is invalid."""
+        """Return the identity and hash of each loser whose `listed` row meets an SQL condition, or raise UsageError."""
         try:
             with suppress_error_logs():
                 rows = self._described(with_winners=condition is not None).where(condition or "true").select(f"{_SELECTED}.*")
@@ -126,8 +126,8 @@ def read_conflicts(lookup: Lookup, org: str, store: str, folder: str, path: str)
     if not listing.sets:
         raise UsageError(f"Folder {path} has no table at {store}. Synchronize one with it, or run rounds until its rows arrive.")
     schema = listing.schema(each.manifest for each in listing.sets)
-    has_rivals = len({each.writer for each in listing.complete}) > 1
-    reader = open_batches(listing, listing.complete if has_rivals else (), schema)
+    has_several_writers = len({each.writer for each in listing.complete}) > 1
+    reader = open_batches(listing, listing.complete if has_several_writers else (), schema)
     versions = reusable(evaluator, reader.versions())
     if (losers := evaluator.run(row_versions.conflicts(versions.node))).is_empty:
         reader = open_batches(listing, (), schema)
@@ -135,7 +135,7 @@ def read_conflicts(lookup: Lookup, org: str, store: str, folder: str, path: str)
 
 
 def _unreserved(name: str, names: Collection[str]) -> str:
-    """Return the name of a table's column, with underscores appended if it is that of an added column."""
+    """Return the name under which a table's column is listed: with underscores appended if an added column has that name."""
     taken = {*ADDED_COLUMNS, *WINNER_COLUMNS, _SELECTED, *(each.lower() for each in names if each != name)}
     while name.lower() in taken:
         name += "_"

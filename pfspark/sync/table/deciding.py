@@ -59,7 +59,11 @@ def for_table(observed: Observation, holds: Holds, unequal_basis: str) -> Task |
 
 
 def _during_fork(observed: Observation, fork: Fork, holds: Holds) -> Task | Plan:
-    """Withdraw the table's branch once the site has caught up and the call may send it again. Until then it only receives."""
+    """Choose the task for a table whose writer has forked.
+
+    Once the site has caught up, a call that sends withdraws this table's branch of the fork, and can then send its rows again.
+    Until then the pass only receives, or reports the fork if it cannot do even that.
+    """
     options = observed.options
     may_withdraw = options.sends and not (options.dry_run or options.reset) and is_caught_up(observed)
     if may_withdraw and (planned := withdrawal.plan_withdrawal(observed, fork)):
@@ -124,7 +128,7 @@ def _for_decisions(plan: Plan, decisions: Decisions, holds: Holds) -> Task:
 
 
 def _state_to_complete(ruling: Ruling) -> State | None:
-    """Return the last state if statements must still follow its write: ALTER after a replacement, or edits after a rejection.
+    """Return the last state if its write still needs statements: ALTER after a replacement, or edits after a rejection.
 
     They run only if the table has not been rebuilt or replaced since, and not in a dry run.
     """

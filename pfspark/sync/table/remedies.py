@@ -1,7 +1,4 @@
-"""Build the commands with which the messages about a table end. They work when they are pasted, in any directory.
-
-A *remedy* is the part of a message that says what to do next.
-"""
+"""Build the commands with which the messages about a table end. They work when they are pasted, in any directory."""
 
 from __future__ import annotations
 
@@ -43,7 +40,8 @@ class Commands:
         table: The name of one table within the schema of `replicate`, or None for the whole schema or for `sync`.
         key: The key columns that the user has passed for the table. They are empty for a table without a key.
         of_schema: The options with which the user has selected tables of the schema, and has given them keys.
-        usual: What the command does with the table if it has no options, and `default` what it does without earlier calls.
+        usual: What the command may do with the table if it has no options, given the limits of this site's earlier calls.
+        default: What the command may do if there were no earlier calls.
         runs_rounds: Whether the command exchanges changes with the other sites by itself.
         is_changed: Whether the key or the options differ from the user's, so that a running watch cannot do the same.
     """
@@ -64,7 +62,7 @@ class Commands:
 
         A watch holds the lock. It repeats its own call and accepts repairs, but must be stopped for any other command.
         """
-        # A watch is a call that keeps running. `_BESIDE_WATCH` has the flags that can be used without stopping it.
+        # `_BESIDE_WATCH` has the flags that can be used without stopping it.
         is_beside_watch = self.options.watch and not self.is_changed and {*flags} <= _BESIDE_WATCH
         if is_beside_watch and not flags:
             return f"wait for the watch. To see the result, {self.of_lake('tables')}"
@@ -80,7 +78,7 @@ class Commands:
     def after_usual_call(self) -> str:
         """Return the remedy for a verification, dry run or refill that has come too early, as a sentence without its period.
 
-        It suggests no call that replicates, because this one may lack the exclusions, keys and direction of the scheduled one.
+        It names no command for replicating, because this call may lack the exclusions, keys and direction of the scheduled one.
         """
         return f"Replicate as you usually do, or leave it out of this call too, and then {self.retry()}"
 
@@ -131,9 +129,10 @@ class Commands:
         return ["--table", glob.escape(self.table), *key_options({self.table: self.key})]
 
     def _limits(self) -> list[str]:
-        """Return the options without which the command would do more, or less, than it should.
+        """Return the options for the direction and the deletions, so that the command does exactly what this call may do.
 
-        A limit that earlier calls have left is repeated, because it may have ended when the command is run.
+        An option is omitted only if it has both the usual and the default value, because the limits of earlier calls may have
+        ended by the time the command is run.
         """
         options, usual, default = self.options, self.usual, self.default
         # Translate the internal name of the direction, such as "pull", to that of the command line, such as "send".

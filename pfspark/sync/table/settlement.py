@@ -34,7 +34,7 @@ EXAMPLES = 3
 def settle(store: Store, conflicts: Conflicts, keep: Side, where: str | None) -> int:
     """Settle the conflicts of each key that has a losing version which meets a condition, and return the number of these keys.
 
-    The caller must keep other settlements of the folder out from before the `conflicts` were read.
+    The caller must have locked out other settlements of the folder before it read the `conflicts`.
 
     Raises:
         UsageError: If the condition is invalid.
@@ -59,12 +59,13 @@ def settle(store: Store, conflicts: Conflicts, keep: Side, where: str | None) ->
 
 
 def _as_stored(rows: DataFrame, identity: RowIdentity) -> DataFrame:
-    """Add the `hash` that the rows have with all columns, and the empty list of those that they lack."""
+    """Add the columns that a batch stores: the `hash` (null for a deletion), and a null `lacks`, as no column is missing."""
     row_hash = F.when(~F.col("is_deleted"), F.expr(identity.hash))
     return rows.withColumns({"hash": row_hash, "lacks": F.lit(None).cast("array<string>")})
 
 
 def _require_one_loser(conflicts: Conflicts, selected: Relation) -> None:
+    """Raise RefusedError if a key has several `selected` losers, because only one of them could be kept."""
     evaluator = conflicts.listing.lookup.evaluator
     if (keys := evaluator.run(row_conflicts.with_several_losers(selected.node))).is_empty:
         return
@@ -77,7 +78,7 @@ def _require_one_loser(conflicts: Conflicts, selected: Relation) -> None:
 
 
 def _manifest(conflicts: Conflicts, versions: int) -> Manifest:
-    """Describe the change set of a settlement. It follows this store's last one, so that the writers stay few."""
+    """Describe the change set of a settlement. It reuses the writer of this store's last settlement, so that writers stay few."""
     listing, micros = conflicts.listing, time.time_ns() // 1000
     key, source = listing.key or (), digest("settlement", listing.folder.store, listing.folder.incarnation)
     last = _last_settlement(listing, source)
@@ -101,7 +102,7 @@ def _manifest(conflicts: Conflicts, versions: int) -> Manifest:
 
 
 def _last_settlement(listing: Listing, source: str) -> Manifest | None:
-    """Return the last change set from a source in the folder's generation, or None if the folder lacks any before it."""
+    """Return this store's last settlement in the folder's generation, or None if there is none or a gap precedes it."""
     own = (each for each in listing.sets if (each.manifest.source, each.manifest.generation) == (source, listing.generation))
     last = max(own, key=lambda each: each.manifest.number, default=None)
     return last.manifest if last and last.is_linked else None

@@ -27,9 +27,9 @@ from pfspark.sync.table.tasks import Next
 logger = logging.getLogger(__name__)
 
 ATTEMPTS = 3
-"""How often a pass starts if users change its rows. The last time, it compares all, in case a writer has bypassed the feed."""
+"""The most attempts if users keep changing the rows. The last one compares all rows, in case a writer has bypassed the feed."""
 MAX_STARTS = 8
-"""How often it starts for any reason."""
+"""The most attempts for all reasons together."""
 
 
 class _WriteRefusedError(Exception):
@@ -49,12 +49,12 @@ def run_pass(attempt: Attempt, supervisor: Supervisor, observed: Observation | N
     `observed` is what the caller has just read about both sides, if anything. It saves the first attempt from reading that again.
     """
     store, shown = attempt.request.store, attempt.request.name.shown
-    failures, first = 0, iter([observed])
+    failures, unused_observation = 0, iter([observed])
     for _ in range(MAX_STARTS):
         try:
             with store.new_pass(), restarting_if_outdated():
                 attempt = replace(attempt, is_full=attempt.is_full or failures == ATTEMPTS - 1)
-                following = _make_attempt(next(first, None) or observe(attempt, store.current()), supervisor)
+                following = _make_attempt(next(unused_observation, None) or observe(attempt, store.current()), supervisor)
         except TableChangedError as error:
             logger.info("Starting the pass again, because %s has changed: %r", shown, error.__cause__)
             if (failures := failures + 1) == ATTEMPTS:
@@ -85,7 +85,7 @@ def _only_send(attempt: Attempt, supervisor: Supervisor) -> None:
 
 
 def _after(attempt: Attempt, following: Next) -> Attempt:
-    """Return the attempt for which the last one has asked."""
+    """Return the next attempt, adjusted to what the task of this `attempt` has asked for."""
     if following is Next.AFTER_REJECTION:
         return attempt.reseeding()
     if following is Next.AFTER_REFUSED_REMOVAL:
@@ -94,7 +94,7 @@ def _after(attempt: Attempt, following: Next) -> Attempt:
 
 
 def _make_attempt(observed: Observation, supervisor: Supervisor) -> Next:
-    """Choose a task and run it. The sync's lease is taken only if the logs do not suffice for that choice."""
+    """Choose the attempt's task, run it, and return what must follow. Comparing rows first renews the sync's lease."""
     request, log = observed.request, supervisor.log
     supervisor.clock_warnings.check(request.store, observed.lookup)
     log.facts = log.facts or request.first_facts(observed.listing.folder)
@@ -110,9 +110,10 @@ def _make_attempt(observed: Observation, supervisor: Supervisor) -> Next:
 
 @contextmanager
 def _sending_if_refused(observed: Observation) -> Iterator[None]:
-    """Turn a refusal into a `_WriteRefusedError` if a pass that only sends can take the place of this one.
+    """Turn a refusal in the block into a `_WriteRefusedError` if the table's own edits can still be sent.
 
-    No incoming row is written without the others, so that the table never shows a part of a transaction.
+    `run_pass` then makes a pass that only sends. It writes none of the incoming rows, not even the acceptable ones, so that the
+    table never shows a part of a transaction.
     """
     options, table = observed.options, observed.table
     may_have_edits = observed.action is Action.SYNCHRONIZE and table is not None and not table.is_unwritten

@@ -1,7 +1,4 @@
-"""Run the sync of a table: one pass, or passes whenever a side has changed.
-
-A *watching* sync keeps running, and makes a pass after each change.
-"""
+"""Run the sync of a table: one pass, or passes whenever a side has changed if the sync is a watch."""
 
 from __future__ import annotations
 
@@ -58,7 +55,8 @@ def synchronize(request: Request, reports: Reports, sweep: Sweep) -> Counts:
 
     def make_pass(options: Options, reports: Reports, renew: Renew, holds: Holds, _deferred: Deferred) -> PassLog:
         """Make one pass and return its results. Unless it is a dry run, its counts are logged even if it fails."""
-        log = PassLog(store.root_path, reports, holds.health.table, ignored=Kind.EDITED_COPY)  # its next call may send
+        # Unsent edits are no problem for `sync_table`, because its next call may send them.
+        log = PassLog(store.root_path, reports, holds.health.table, ignored=Kind.EDITED_COPY)
         try:
             with explaining_failures(request, "synchronized"):
                 attempt = Attempt.first(request, options)
@@ -75,7 +73,7 @@ def synchronize(request: Request, reports: Reports, sweep: Sweep) -> Counts:
                     log.has_edits |= has_swept
         except RefusedError:
             if log.facts and holds.health.table and log.facts.unequal_basis != holds.health.table.unequal_basis:
-                holds.record(log.facts)  # or each retry would compare the whole table again
+                holds.record(log.facts)  # remember that the table differs, or each retry would compare all rows again
             raise
         finally:
             for each in log.undo_advice:
@@ -88,7 +86,7 @@ def synchronize(request: Request, reports: Reports, sweep: Sweep) -> Counts:
 
 
 def _may_have_moved(observed: Observation) -> bool:
-    """Return whether the table's records may be stored under a former name, because only its folder has seen a pass."""
+    """Return whether the table may have been renamed or moved: its folder has change sets, but its name has no state."""
     return bool(observed.listing.all_sets) and not (observed.records.states or observed.options.dry_run)
 
 
@@ -161,13 +159,13 @@ class _WatchedTable:
         self._idle_pass_at = time.monotonic()
 
     def wait(self, seconds: float) -> bool:
-        """Sleep, and then return whether the table's latest commit differs from the one that was last seen.
+        """Sleep, and return whether a pass is due: the table has a new commit, or an hour has passed and a sweep may be due.
 
         For a table at a path, a cheap check of the end of its Delta log saves the history query while nothing changes. A table
         that cannot be read counts as having no commit.
         """
         time.sleep(seconds)
-        if time.monotonic() - self._idle_pass_at > SIGN_OF_LIFE.total_seconds():  # deleted rows must leave a quiet lake too
+        if time.monotonic() - self._idle_pass_at > SIGN_OF_LIFE.total_seconds():
             self._idle_pass_at = time.monotonic()
             return True
         if self._log_end and self._log_end.is_current():

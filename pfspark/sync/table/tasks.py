@@ -51,7 +51,7 @@ Task = Callable[[Supervisor], Next]
 
 
 def report(notices: Sequence[Notice], supervisor: Supervisor) -> Next:
-    """End the pass without a change."""
+    """Report the notices, and end the pass."""
     supervisor.log.report(*notices)
     return Next.NOTHING
 
@@ -88,7 +88,7 @@ def complete_write(observed: Observation, state: State, supervisor: Supervisor) 
 
 
 def withdraw(observed: Observation, planned: Withdrawal, supervisor: Supervisor) -> Next:
-    """End a fork of the table's change sets."""
+    """End a fork of the table's writer by withdrawing one branch, as `planned`."""
     supervisor.renew()
     withdrawal.withdraw(observed, planned)
     supervisor.log.has_edits = True
@@ -128,14 +128,18 @@ def record_damage(observed: Observation, damaged: Relation, _supervisor: Supervi
 
 
 def stop_write(plan: Plan, review: Review, supervisor: Supervisor) -> Next:
-    """List and report a write that is held, or act on its rejection."""
+    """Handle a write that its `review` has stopped.
+
+    A held write is listed for an administrator and reported. A rejected first pass leaves the table unreplicated. After any other
+    rejection, the next attempt reseeds from this table.
+    """
     observed, holds, log = plan.observed, supervisor.holds, supervisor.log
     if review.entries is not None:
         listed = review.write.among(holds)
         listed.replace(review.entries, basis=basis_of(observed), subject=review.subject, effects=review.write.value)
     if review.hold:
         log.report(review.hold)
-        # Any other pass than a routine one records the incoming changes even if it only sends, which would end the hold.
+        # Only a routine pass can still send. Any other would also record the incoming changes, which would end the hold.
         return Next.ONLY_SENDING if plan.situation is Situation.ROUTINE and observed.options.sends else Next.NOTHING
     if review.write is not Write.FIRST_PASS:
         return Next.AFTER_REJECTION
@@ -146,18 +150,21 @@ def stop_write(plan: Plan, review: Review, supervisor: Supervisor) -> Next:
 
 
 def exchange_rows(exchange: Exchange, supervisor: Supervisor) -> Next:
-    """Send and write the rows, and report the results. A dry run only counts."""
+    """Send and write the rows, and report the results. A dry run only counts.
+
+    Another attempt follows if the write was not as intended, or if edits that an overwrite has removed must be made again.
+    """
     plan, decisions, _, replacement, held = exchange
     observed, totals, log = plan.observed, decisions.totals, supervisor.log
     state = next_state(plan, decisions, held, [*reporting.row_notices(decisions, held, observed)])
-    returned = [*reporting.returned_rows(decisions, observed, plan.situation)]
+    returned_notices = [*reporting.returned_rows(decisions, observed, plan.situation)]
     if observed.options.dry_run:
         log.counts.update(pulled=totals.sent_rows, deleted=totals.sent_deletions)
     confirmed = state if observed.options.dry_run else carry_out(exchange, state, supervisor)
     kept_rows = totals.written if replacement and replacement.keeps_rows else 0
     log.counts.update(pushed=totals.written - kept_rows, expunged=totals.removed)
     log.counts["conflicts"] += 0 if replacement else totals.new_conflicts  # a replacement finds the earlier ones again
-    log.report(*returned)
+    log.report(*returned_notices)
     if replacement:
         reporting.report_replacement(observed, replacement, log)
     elif observed.table and (discarded := decisions.inputs.discarded.estimated_rows):

@@ -32,7 +32,11 @@ class CrossCheck:
         self._by_store: dict[str, Tables | None] | None = None
 
     def check(self, health: Health, facts: TableFacts, folder: Folder, commands: Commands) -> TableFacts:
-        """Return the new `facts` of a table with its present `differences`."""
+        """Return a table's `facts` with the sites from whose tables it now differs.
+
+        Two checksums are compared only if both tables have applied the same changes. Otherwise, or if the other lake cannot be
+        read, a known difference stands until this table is repaired (which gives it a new writer) or verified.
+        """
         if facts.sum is None or facts.is_dropped or not (others := folder.replicas - {folder.store}):
             return facts.model_copy(update={"differences": {}})
         with self._lock:
@@ -45,7 +49,7 @@ class CrossCheck:
             theirs = other.table.sum if other and other.table else None
             if theirs and facts.sum.is_comparable(theirs):
                 difference = _difference(facts.sum, theirs, earlier, store, commands) if facts.sum.contradicts(theirs) else None
-            else:
+            else:  # `tables` is None if the other lake cannot be read
                 difference = earlier if tables is None else other and _standing(facts.sum, earlier, other, folder.store, commands)
                 if difference and (difference.writers[0] != facts.sum.writer or self._is_verified(health, difference)):
                     difference = None
@@ -58,6 +62,7 @@ class CrossCheck:
         return verified is not None and verified.problem is None and verified.at > difference.since
 
     def _read(self) -> dict[str, Tables | None]:
+        """Return the tables of each other store, or None for a store whose lake cannot be read."""
         others = syncs_of_others(self._store, may_postpone=self._is_watching)
         return {store: None if syncs is None else _tables_of(syncs) for store, syncs in others.items()}
 
@@ -71,9 +76,10 @@ def _tables_of(syncs: list[Health]) -> Tables:
 
 
 def _standing(ours: TableSum, earlier: Difference | None, other: Health, store: str, commands: Commands) -> Difference | None:
-    """Return the difference from an `other` table that has applied other changes than this one of `store`, if one is known.
+    """Return the difference that still stands between this table and an `other` one whose checksum cannot be compared now.
 
-    A site whose users keep writing is always ahead of the others, so it relies on what these have found.
+    A site whose users keep writing is always ahead, so it relies on what the other site has reported about it (`store`). Without
+    such a report, the `earlier` difference stands until the other table is repaired, or has recorded a later pass.
     """
     assert other.table is not None and other.table.sum is not None
     theirs, reported = other.table.sum, other.table.differences.get(store)
@@ -84,7 +90,7 @@ def _standing(ours: TableSum, earlier: Difference | None, other: Health, store: 
 
 
 def _difference(ours: TableSum, theirs: TableSum, earlier: Difference | None, store: str, commands: Commands) -> Difference:
-    """Describe that a table differs from that of another `store`. It has done so since any `earlier` finding."""
+    """Describe that this table differs from that of another `store`. An `earlier` finding supplies the time since when."""
     problem = (
         f"it differs from the table of site {store}, although both have applied the same changes. If a verification finds "
         f"nothing at either site, go to the one with the right rows and {commands.reseed()}. First, go to each site and "

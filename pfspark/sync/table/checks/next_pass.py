@@ -24,7 +24,7 @@ from pfspark.sync.table.request import Request
 
 
 class NotVerifiableError(RefusedError):
-    """Nothing tells which of the table's changes are pending until a pass has run."""
+    """The table needs a pass before it can be verified, because its pending changes cannot be told from damage."""
 
 
 def next_pass(observed: Observation) -> Plan:
@@ -38,22 +38,22 @@ def next_pass(observed: Observation) -> Plan:
     request, state, listing = observed.request, observed.state, observed.listing
     if not (observed.table and state and state.folder.generation == listing.generation):
         raise _not_verifiable(request, "it has not been paired with the replicated rows")
-    # A rebuild that this site's options will never send is damage like any other.
+    # A rebuild that this site's options will never send is no pending change, so it is verified, and shows as differences.
     stays_unsent = ruling.action is Action.REFUSE and ruling.facts.change is Change.REBUILT
     if ruling.action is not Action.SYNCHRONIZE and not stays_unsent:
         raise _not_verifiable(request, "it was rebuilt or replaced, here or at another site")
     folder = {"org": listing.folder.org, "store": listing.folder.store, "folder": listing.folder.id}
     # The `backfill_array` lists the changes that this site lacks. If some are lost for good, waiting would not help.
-    is_awaiting_batches = not listing.has_all_versions(state.folder.cursors) and observed.lookup.exists(
-        "backfill_array", **folder
-    )
+    lacks_applied_versions = not listing.has_all_versions(state.folder.cursors)
+    is_awaiting_batches = lacks_applied_versions and observed.lookup.exists("backfill_array", **folder)
     if is_awaiting_batches and not listing.stores_with_lost_changes():
         raise _not_verifiable(request, "some of the replicated rows are still on their way")
     # A pruned change set lacks the rows that later ones have replaced or deleted, and the lake may not have heard of those.
     successors = listing.still_arriving(item for each in listing.complete for item in (each.superseded_by or {}).items())
     if listing.forks or not (listing.has_all_versions(successors) or listing.stores_with_lost_changes()):
         raise _not_verifiable(request, "some of the replicated rows are still on their way")
-    attempt = replace(observed.attempt, is_full=False).taking_all()  # a pass that sends would first repeat any lost versions
+    # Classify the pass as one that only receives. One that sends would repeat any lost versions, and so not be routine.
+    attempt = replace(observed.attempt, is_full=False).taking_all()
     receiving = with_state(replace(observed, attempt=attempt), state.revisiting_waiting_keys())
     if (classified := classify(receiving)).situation is not Situation.ROUTINE:
         raise _not_verifiable(request, "the lake must first recover what it knew about it")

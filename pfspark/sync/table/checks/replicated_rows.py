@@ -20,7 +20,7 @@ from pfspark.sync.table.rows.sizing import for_join, hinted, is_bulk, lazy
 
 
 def replicated_rows(plan: Plan) -> Relation:
-    """Return the winners among the versions that the table has applied, or would apply in the next pass, unread.
+    """Return, lazily, the rows that the table should have: the winners of the versions that it has applied or will apply next.
 
     They have the columns of the plan's schema, named `c0`, `c1`, ...
     """
@@ -67,7 +67,10 @@ def _beside_large_set(plan: Plan, large: BatchReader, others: BatchReader) -> Da
 
 
 def _heads(plan: Plan, versions: Relation) -> Relation:
-    """Materialize the winners that are not deletions and, if versions have different columns, the losers that may supply one."""
+    """Return the versions from which the table's rows are built, materialized: the winners that are not deletions.
+
+    If versions have different columns, this includes the losers, which may supply a column that their winner lacks.
+    """
     heads = row_versions.live_heads(row_versions.winners(versions.node), with_losers=plan.has_mixed_columns)
     return plan.observed.lookup.evaluator.run(heads)
 

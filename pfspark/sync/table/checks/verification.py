@@ -59,10 +59,11 @@ class Verification:
 
     @property
     def storable_problem(self) -> str | None:
-        """The same without the values by which rows without a key are named, because nothing would erase them."""
+        """The `problem` as the lake may store it. Rows without a key are not listed, as nothing would erase their values."""
         return self._notice(self.names if self.has_key else [])
 
     def _notice(self, names: list[str]) -> str | None:
+        """Return the notice about the differences, with these `names` as examples, or None if nothing differs."""
         if not self.differing:
             return None
         more = " and others" if self.differing > len(names) >= (MAX_LISTED if self.has_key else MAX_LISTED_ROWS) else ""
@@ -184,8 +185,8 @@ class _Comparison:
 def _edited_rows(table: TableView, comparison: _Comparison, buckets: Relation) -> Relation | None:
     """Return the rows in some buckets that users have changed since the last pass, or None if that cannot be determined.
 
-    The table is compared with its version before the first of these commits. That fails if the history does not show all edits,
-    or if that version cannot be read.
+    The table is compared with its version before the users' first new commit. That fails if the history does not show all
+    edits, or if that version cannot be read.
     """
     observed, schema = comparison.plan.observed, comparison.plan.columns.schema
     if not observed.shows_all_edits:

@@ -24,7 +24,8 @@ from pfspark.sync.table.checks.verification import Verification
 def record_verifications(store: AnyStore, outcomes: Mapping[str, Verification | PfsparkError | None], began: datetime) -> None:
     """Store the outcome of each verification, given by the ID of its sync, in place of the previous one.
 
-    A difference that was found earlier stays on record until a comparison finds none. An error does not clear it.
+    A difference that was found earlier stays on record until a comparison finds none. An error does not clear it. The
+    outcome for a schema is None if all its tables could be verified.
     """
     tables = store.tables
     earlier = {row["sync"]: Verified(**row) for row in latest_rows(tables.recent_snapshot(), SYNC_VERIFICATIONS, "sync")}

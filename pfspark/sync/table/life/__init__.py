@@ -147,14 +147,15 @@ class Facts:
 
     @property
     def may_replace_copies(self) -> bool:
-        """Whether the pass may send a rebuild or a drop without being asked."""
+        """Whether the options let the pass send a rebuild or a drop, which requires that it may send deletions."""
         return self.sends is Allowed.ROWS_AND_DELETIONS
 
     @property
     def may_send_new_rows(self) -> bool:
         """Whether the pass may send the rows of an overwrite.
 
-        Without its deletions, that is allowed only where no other call will count them, and hold the overwrite as a whole.
+        A call that sends no deletions may do so only if no other call of this site sends them. Such a call would count the
+        deletions, and might have to hold the whole overwrite, including its new rows.
         """
         return self.may_replace_copies or (self.sends is Allowed.ROWS and self.never_deletes)
 
@@ -208,9 +209,9 @@ def next_action(facts: Facts) -> Action:
         return Action.REFUSE if facts.has_unsent_edits else Action.REFILL
     if facts.change is not Change.NONE:
         return _after_rebuild(facts)
-    return (
-        _unless_held(facts, Action.RESEED) if facts.has_lost_inherited_rows and facts.may_replace_copies else Action.SYNCHRONIZE
-    )
+    if facts.has_lost_inherited_rows and facts.may_replace_copies:
+        return _unless_held(facts, Action.RESEED)
+    return Action.SYNCHRONIZE
 
 
 def _after_drop(facts: Facts) -> Action:
@@ -227,14 +228,15 @@ def _after_drop(facts: Facts) -> Action:
 
 
 def _after_rejection(facts: Facts) -> Action:
-    """Return the action that undoes a rejected drop or rebuild, unless the replicated rows lack edits that the table had."""
+    """Return REFILL, which undoes a rejected drop or rebuild, or REFUSE if the replicated rows lack edits of this table."""
     return Action.REFUSE if facts.has_edits_unseen_by_reseed else Action.REFILL
 
 
 def _among_rivals(facts: Facts) -> Action:
-    """Return the action for a table whose replicated rows are the sum of several rebuilds, which no table may take.
+    """Return the action for a table whose folder has several rival rebuilds. No table may take their merged rows.
 
-    The site of the latest one replaces the others. If an administrator rejects that, it leaves this to the next site.
+    The site with the latest rebuild reseeds, and the others wait. If an administrator rejects a site's rebuild, that site yields
+    to the next one.
     """
     if facts.command is not None or not facts.may_replace_copies:
         return Action.WAIT
@@ -269,8 +271,8 @@ def _after_rebuild(facts: Facts) -> Action:
 def _without_permission(facts: Facts) -> Action:
     """Return the action for a rebuilt table in a call that only receives, or sends no deletions.
 
-    Its rows can be sent alone only if they overwrite their predecessors, which takes a key. Otherwise it is refused, and so stays
-    a rebuild for a call that may send it.
+    The new rows can be sent without the deletions only if each overwrites its predecessor, which requires a key. Otherwise the
+    table is refused unless it equals the replicated one, and the rebuild stays unsent until a call may send it.
     """
     if not (facts.has_other_writers or facts.has_same_definition):  # even with equal rows, the copies must get its definition
         return Action.REFUSE

@@ -19,13 +19,14 @@ MAX_SKEW_MICROS = 600_000_000
 
 
 def true_times(table: TableView, commits: Sequence[LoggedCommit], last: State | None) -> dict[int, int]:
-    """Return the time of each of some commits by its version. Only a doubtful time takes a read of the log.
+    """Return the real time of each of the `commits` in microseconds, by its version.
 
-    If the log has no possible time either, the commit gets that of the `last` pass, so that it beats no later edit.
+    The log is read only for times that are in the future, or that Delta has adjusted. If the logged time is in the future too,
+    the commit gets the time of the `last` pass (its step), so that it wins no conflict against a later edit.
     """
     now, times = time.time_ns() // 1000, {each.commit.version: each.commit.micros for each in commits}
     limit, adjusted = now + MAX_SKEW_MICROS, table.history.adjusted_versions
     if doubtful := [version for version, micros in times.items() if micros > limit or version in adjusted]:
         times |= log_files.logged_times(table, doubtful)
-    earliest = min(last.step, now) if last else now
-    return {version: earliest if micros > limit else micros for version, micros in times.items()}
+    fallback = min(last.step, now) if last else now
+    return {version: fallback if micros > limit else micros for version, micros in times.items()}

@@ -21,7 +21,7 @@ def announce_drop(observed: Observation) -> Generation:
     state = observed.state
     assert state is not None and state.table.commit is not None
     generation = next_generation(observed).model_copy(update={"is_dropped": True})
-    # This describes an empty set of changes. It is the first (`START`) of the new generation's sender (`founder`).
+    # The founder's first change set, which is empty.
     manifest = Manifest(
         format=format_for(state.table.key, generation),
         id=uuid.uuid4().hex,

@@ -62,20 +62,23 @@ def find_change(table: TableView | None, state: State, commits: Sequence[LoggedC
 
 
 def _unsent_rebuild(table: TableView, state: State, commits: Sequence[LoggedCommit]) -> UnsentRebuild | None:
-    """Return the last of the `commits` that has discarded all rows, or else the rebuild that `state` has left unsent."""
+    """Return the table's latest rebuild or overwrite that no pass has sent, or None if there is none.
+
+    That is the last of the `commits` (newest first) to discard all rows, or else the rebuild that `state` has left unsent.
+    Several unsent ones count as one, which `redefines` the table if any of them does.
+    """
     earlier = state.table.unsent_rebuild
     if not (overwrites := overwriting_commits(table, state.table, commits)):
         return earlier
-    has_other_partitions = (
-        state.table.detail is not None and state.table.detail.partition_columns != table.detail.partition_columns
-    )
+    recorded = state.table.detail
+    has_other_partitions = recorded is not None and recorded.partition_columns != table.detail.partition_columns
     has_other_shape = has_other_partitions or table.schema != state.table.table_schema
     redefines = has_other_shape or any(each.replaces_table for each in overwrites) or bool(earlier and earlier.redefines)
     last, first = overwrites[0].commit, overwrites[-1].commit
     if earlier and earlier.first_version is not None:
         return replace(earlier, micros=last.micros, version=last.version, redefines=redefines)
     has_edits = any(each.changes_rows and not each.marker and each.commit.version < first.version for each in commits)
-    # The unsent edits of an earlier release's overwrite cannot be told from others.
+    # An `earlier` rebuild here was stored by a release whose waiting keys may be the overwrite's own, so they prove no edits.
     follows_edits = earlier is None and (has_edits or bool(state.tally.waiting.get(Wait.SEND)))
     return UnsentRebuild(
         micros=last.micros, version=last.version, redefines=redefines, first_version=first.version, follows_edits=follows_edits
@@ -88,7 +91,11 @@ def overwriting_commits(table: TableView, last: TablePosition, commits: Iterable
 
 
 def _other_log(table: TableView, state: State, commits: Sequence[LoggedCommit]) -> Finding | None:
-    """Return None if the table's Delta log continues the one that the last pass saw, and otherwise what has replaced it."""
+    """Return how the table's Delta log was replaced since the last pass, or None if it continues the log that the pass saw.
+
+    Another Delta ID normally means a new table. The same ID with an earlier or a different history means that the table's files
+    were replaced with an older copy.
+    """
     recorded = state.table.commit
     assert recorded is not None
     if table.detail.id != state.table.table_id:
@@ -98,16 +105,16 @@ def _other_log(table: TableView, state: State, commits: Sequence[LoggedCommit]) 
         explains_id = any(each.replaces_table or each.operation == "RESTORE" for each in commits)
         return None if explains_id and _match(table, state.table) is Match.SAME else RECREATED
     if table.commit.version < recorded.version:
-        sign = f"is at version {table.commit.version}, but was at version {recorded.version}"
+        symptom = f"is at version {table.commit.version}, but was at version {recorded.version}"
     elif _match(table, state.table) is Match.OTHER and not _has_lost_write(table, state.table):
-        sign = f"has another commit of version {recorded.version} than the last pass found"
+        symptom = f"has another commit of version {recorded.version} than the last pass found"
     elif any(each.commit.version == state.table.written and each.operation and not each.marker for each in commits):
         return Finding(
             Change.REWOUND, f"has lost version {state.table.written}, which the sync wrote, to another writer's commit"
         )
     else:
         return None
-    return Finding(Change.REWOUND, f"{sign}, so its files were replaced")
+    return Finding(Change.REWOUND, f"{symptom}, so its files were replaced")
 
 
 def _match(table: TableView, last: TablePosition) -> Match:
@@ -155,7 +162,7 @@ def _is_rolled_back(table: TableView, last: TablePosition, commits: Iterable[Log
     That undoes their values like any other edit, and the next pass that writes the table brings the columns back.
     """
     assert last.commit is not None
-    # The latest commit that has discarded all rows, or may have changed rows without the change feed showing it.
+    # Find the latest commit that has discarded all rows, or may have changed rows without the change feed showing it.
     rewrite = next((each for each in commits if each.bypasses_feed or table.is_overwritten_by(each)), None)
     if rewrite is None or rewrite.operation != "RESTORE" or columns.lacking(last.table_schema, table.schema):
         return False

@@ -1,7 +1,6 @@
 """Carry out the actions of `life` that exchange no rows: holding, announcing a drop, retiring, waiting and refusing.
 
-Each action takes the `Ruling`, which has what the pass has observed and decided about the table, and the `Supervisor`, which has
-the pass's log, the list of held changes and the renewal of the sync's lease.
+Each action takes the `Ruling`, which has what the pass has observed and decided, and the `Supervisor`, which has the pass's log.
 """
 
 from __future__ import annotations
@@ -84,7 +83,7 @@ def _retire(ruling: Ruling, supervisor: Supervisor) -> None:
         kind=Kind.ROWS if observed.options.is_repair else Kind.RETIREMENT,
     )
     log.report(notice)
-    if observed.options.is_repair or ruling.facts.is_successor:  # a call that sends will start the replication of the latter
+    if observed.options.is_repair or ruling.facts.is_successor:  # a call that sends will replicate a successor
         return
     if observed.table and not (log.facts and log.facts.is_dropped):
         logger.warning("%s", as_problem(request.name.shown, notice.text))
@@ -129,7 +128,7 @@ def _refuse(ruling: Ruling, supervisor: Supervisor) -> None:
     """Raise the error for a table that cannot be synchronized until the user chooses a repair.
 
     If a comparison has shown that it differs from the replicated table, that is remembered, so that later passes need not scan it
-    while both stay the same. What was held is withdrawn, because no verdict on it would be carried out.
+    while both stay the same. Held changes are taken off the list, because no verdict on it would be carried out.
     """
     observed, (change, cause, _), log = ruling.observed, ruling.finding, supervisor.log
     recorded = observed.state.table.commit if observed.state else None
@@ -154,10 +153,9 @@ def _remember_rebuild(ruling: Ruling, supervisor: Supervisor) -> None:
     state = observed.state
     if not (state and rebuild) or state.is_retired or observed.options.dry_run:
         return
-    # Only a stored state may be stored again. The ruling can have derived another.
-    if state in observed.records.states and (
-        state.table.unsent_rebuild is None or state.table.unsent_rebuild.version != rebuild.version
-    ):
+    is_new = state.table.unsent_rebuild is None or state.table.unsent_rebuild.version != rebuild.version
+    # The ruling may have derived a state that was never stored. Such a state must not be stored here.
+    if is_new and state in observed.records.states:
         supervisor.renew()
         observed.records.append(state.with_unsent(rebuild))
 

@@ -22,7 +22,7 @@ _NAME_A_KEY = "Name the key columns with --key, or declare with --no-key that it
 
 
 def key_of_pass(observed: Observation) -> tuple[str, ...]:
-    """Return the key with which a pass compares rows.
+    """Return the key with which a pass compares rows: that of its reseed, or else the replicated one, the declared one or none.
 
     Raises:
         UsageError: If the call insists on a key, and none is known.
@@ -62,7 +62,10 @@ def key_for_reseed(observed: Observation) -> tuple[str, ...]:
 
 
 def check_new_key(observed: Observation, key: tuple[str, ...]) -> None:
-    """Warn if a reseed leaves the table without a key unasked, or raise RefusedError if the call insists on one."""
+    """Warn if a reseed leaves the table without a key, or raise RefusedError if the call insists on one.
+
+    Nothing happens if the user has declared that the table has no key, or if it had none before.
+    """
     request = observed.request
     if key or NO_KEY in (request.key, _former_key(observed)):
         return
@@ -74,7 +77,7 @@ def check_new_key(observed: Observation, key: tuple[str, ...]) -> None:
 
 
 def warn_about_other_key(observed: Observation) -> None:
-    """Warn if the user names another key for a table that has changed, because only a reseed can give it that."""
+    """Warn if the user names another key than the replicated one, which only a reseed can change. Idle tables stay quiet."""
     request, table, replicated = observed.request, observed.table, _replicated_key(observed)
     is_unchanged = observed.state and not observed.new_commits
     if table is None or replicated is None or is_unchanged or request.insists_on_key:
@@ -87,6 +90,7 @@ def warn_about_other_key(observed: Observation) -> None:
 
 
 def _require_same_key(request: Request, replicated: tuple[str, ...]) -> None:
+    """Raise RefusedError if the call insists on a key that differs from the `replicated` one."""
     if request.insists_on_key and request.key is not None and request.key != replicated:
         wanted = f"({', '.join(request.key)})" if request.key else "none"
         raise RefusedError(
@@ -102,7 +106,10 @@ def _replicated_key(observed: Observation) -> tuple[str, ...] | None:
 
 
 def _former_key(observed: Observation) -> tuple[str, ...] | None:
-    """Return the key that the table had before a reseed, or None if it is new, or only has the name of a dropped one."""
+    """Return the key that the table had before a reseed, or None if it is new.
+
+    After a replicated drop, the table counts as new unless the user reseeds from the very table that was retired here.
+    """
     table, state, listing = observed.table, observed.state, observed.listing
     is_revived = table and state and table.detail.id == state.table.table_id and observed.options.reseed
     if listing.generation and listing.generation.is_dropped and not is_revived:

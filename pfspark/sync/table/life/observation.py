@@ -36,7 +36,7 @@ class Progress:
         state: The last state that counts, or None in a first pass and in a reset.
         unconfirmed: The intended state of an interrupted pass whose write is in the table's history. Only a dry run goes on
             without confirming it, and takes it for the `state`.
-        abandoned: The state of an interrupted pass whose write is not.
+        abandoned: The intended state of an interrupted pass whose write is missing from the table's history.
     """
 
     state: State | None
@@ -161,7 +161,7 @@ class Observation:
 
     @property
     def new_rows(self) -> int | None:
-        """The most rows that the `user_commits` can have inserted or updated, or None if they do not say."""
+        """An upper bound on the rows that the `user_commits` have inserted or updated, or None if the history gives none."""
         commits = [each for each in self.user_commits if each.operation != "DELETE"]
         are_counted = all((each.only_adds_rows or each.counts_changed_rows) and each.changed_rows is not None for each in commits)
         return sum(each.changed_rows or 0 for each in commits) if are_counted and self.shows_all_edits else None
@@ -173,7 +173,7 @@ class Observation:
 
     @property
     def is_repaired(self) -> bool:
-        """Whether rows may have left the table with lost files, and that has been neither sent nor undone."""
+        """Whether the table may have lost rows with its files, as after FSCK REPAIR, and that loss is neither sent nor undone."""
         return any(each.is_repair for each in self.user_commits) or bool(self.state and self.state.table.has_lost_rows)
 
     @property
@@ -193,9 +193,8 @@ class Observation:
         if not (table and state and self.has_all_commits) or state.table.has_hidden_edits:
             return False
         has_retyped = any(each.operation.startswith("CHANGE COLUMN") for each in self.new_commits)
-        return (
-            not has_retyped or state.table.padded_columns == table.padded_columns
-        )  # a CHAR column pads its values when they are read
+        # A CHAR column pads its values when they are read, so a new length changes them without a write.
+        return not has_retyped or state.table.padded_columns == table.padded_columns
 
 
 def observe(attempt: Attempt, lookup: Lookup) -> Observation:

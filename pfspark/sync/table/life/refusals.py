@@ -49,7 +49,7 @@ def refuse_table(
 
 
 def refuse_rejection(request: Request, *, change: Change, table: TableView | None, recorded: Commit | None) -> RefusedError:
-    """Return the error for a rejected drop or rebuild that a refill would undo only at the cost of this site's earlier edits."""
+    """Return the error for a rejected drop or rebuild that cannot be undone, because a refill would lose this site's edits."""
     message = (
         f"Table {request.name.shown} was not filled again, because another site has replaced the replicated rows without having "
         "seen all changes of this site. Nothing was changed. To give these changes up, and take the replicated rows, "
@@ -118,7 +118,7 @@ def require_usable_key(request: Request, table: TableView, key: tuple[str, ...])
 
 
 def require_key_after_rebuild(request: Request, table: TableView, key: tuple[str, ...]) -> None:
-    """Raise RefusedError if a rebuild has left the table without usable key columns. A watch outlasts such an error."""
+    """Raise RefusedError if a rebuild has left the table without usable key columns. A UsageError would end a watch."""
     try:
         require_usable_key(request, table, key)
     except UsageError as error:

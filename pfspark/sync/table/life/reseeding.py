@@ -1,8 +1,4 @@
-"""Relate a table's records to the generations of its folder, and move a pass into the generation in which it works.
-
-A generation extends the last one if it inherits its change sets and sends only the rows that differ (see `generations`), so that
-unchanged copies need not be replaced.
-"""
+"""Relate a table's records to the generations of its folder, and move a pass into the generation in which it works."""
 
 from __future__ import annotations
 
@@ -56,17 +52,17 @@ def follows_drop(state: State | None, generation: Generation | None) -> bool:
 
 
 def has_lost_reseed(state: State | None, generation: Generation | None) -> bool:
-    """Return whether this site has reseeded, but a site that had not heard of that has started the later `generation`."""
+    """Return whether this table's reseed has lost to the folder's `generation`, whose founder had not heard of it."""
     if not (state and state.folder.generation and generation) or state.folder.generation == generation:
         return False
-    # A generation's `founder` is the writer that has reseeded, and `seen` has the writers that it had heard from.
+    # A generation's `seen` has the writers that its founder had heard from.
     return state.folder.generation.founder == state.folder.writer and state.folder.writer not in generation.seen
 
 
 def has_edits_unseen_by_reseed(observed: Observation) -> bool:
-    """Return whether this table has sent edits that the site which has started the folder's generation had not seen.
+    """Return whether another site's reseed has discarded edits that this table had sent, because it had not seen them.
 
-    They do not count if they include an overwrite, which was a rival of that site's.
+    The result is False if these edits include an overwrite, because that was only a rival of the other site's rebuild.
     """
     state, generation = observed.state, observed.listing.generation
     if state is None or generation is None or state.folder.generation == generation or is_founded_here(observed):
@@ -83,11 +79,9 @@ def after_interrupted_reseed(observed: Observation) -> Observation:
     case the observation is returned unchanged. Nothing is stored.
     """
     table, state, generation = observed.table, observed.state, observed.listing.generation
-    if (
-        not (table and state and generation and is_founded_here(observed))
-        or generation == state.folder.generation
-        or generation.is_dropped
-    ):
+    if not (table and state and generation and is_founded_here(observed)):
+        return observed
+    if generation == state.folder.generation or generation.is_dropped:  # the reseed is recorded, or it is a drop
         return observed
     sent = [each for each in observed.listing.complete if each.writer == generation.founder and each.source == observed.source]
     if not sent:
@@ -107,10 +101,8 @@ def in_extending_generation(observed: Observation) -> Observation | None:
     if there is no such generation, its rows have not all arrived, the table has unsent edits or was dropped, or the call does not
     receive deletions.
     """
-    state, generation, options = observed.state, observed.listing.generation, observed.options
-    if not (
-        state and generation and generation.extends(state.folder.generation, state.folder.cursors) and observed.listing.is_seeded
-    ):
+    state, listing, generation, options = observed.state, observed.listing, observed.listing.generation, observed.options
+    if not (state and generation and generation.extends(state.folder.generation, state.folder.cursors) and listing.is_seeded):
         return None
     if has_unsent_edits(observed) or follows_drop(state, generation) or not (options.receives and options.delete):
         return None
@@ -118,7 +110,7 @@ def in_extending_generation(observed: Observation) -> Observation | None:
 
 
 def has_unsent_edits(observed: Observation) -> bool:
-    """Return whether users may have changed rows that no pass has sent. If the table's log cannot rule that out, they may."""
+    """Return whether users may have changed rows that no pass has sent. That is assumed if the log does not show all edits."""
     return bool(observed.user_commits or observed.tally.waiting.get(Wait.SEND)) or not observed.shows_all_edits
 
 
@@ -142,7 +134,7 @@ def is_outdated(observed: Observation) -> bool:
     sent_in = [each.manifest.generation for each in listing.all_sets if each.manifest.source == observed.source]
     if listing.generation in sent_in or any(request.is_own_marker(each, listing.generation) for each in markers):
         return False
-    # A site that has lost its records cannot tell a new table from one that was synchronized without sending or writing a row.
+    # Any trace of an earlier sync makes the table outdated. A site that has lost its data may have lost these traces too.
     return bool(state or markers or sent_in or observed.incarnation > 1)
 
 
@@ -164,10 +156,9 @@ def has_reusable_records(observed: Observation) -> bool:
     state, listing = observed.state, observed.listing
     if state is None or state.is_in_doubt or observed.progress.abandoned or state.folder.incarnation != observed.incarnation:
         return False
-    # `follows` is true for a change set that has not been fully processed.
     inherited, has_all = _inheritable(observed), not any(each.manifest.follows(state.folder.cursors) for each in listing.sets)
     is_settled = has_all and listing.has_all_versions(inherited) and not state.tally.waiting.get(Wait.WRITE)
-    # The last test: there must be writers to inherit if, and only if, the records have keys.
+    # Records with keys need writers to inherit, and the reverse. Otherwise the records and the folder disagree.
     return is_settled and len(inherited) <= MAX_INHERITED_WRITERS and bool(inherited) == bool(state.tally.keys)
 
 
@@ -242,10 +233,10 @@ def next_generation(observed: Observation) -> Generation:
 
 
 def _applied_versions(observed: Observation) -> dict[str, int]:
-    """Return the number up to which the table has had the versions of each writer.
+    """Return, for each writer, the number up to which the table has applied its versions.
 
-    That is the writer's cursor, but lower if a received version still waits to be written. All that this site has sent counts as
-    had.
+    That is the writer's cursor, but lower if a received version still waits to be written. Everything that this site has sent
+    counts as applied.
     """
     applied, evaluator = dict(observed.cursors), observed.lookup.evaluator
     if observed.tally.has_waiting_keys:

@@ -57,10 +57,11 @@ def find_rivalry(observed: Observation, folder: FolderChange, rebuilt_at: int | 
     """
     store, state, generation = observed.request.store.name, observed.state, observed.listing.generation
     if generation and folder is FolderChange.RESEEDED:
+        # Another site has reseeded. Only a later rebuild here, unsent or unseen by that site, competes with it.
         if state is None or state.table.key or follows_drop(state, generation):
             return Rivalry.NONE, rebuilt_at
-        earlier = (each.manifest for each in observed.listing.all_sets if each.manifest.writer == state.folder.writer)
-        unseen = [each.overwrite.micros for each in _last_overwrites(earlier) if each.follows(generation.seen)]
+        own = (each.manifest for each in observed.listing.all_sets if each.manifest.writer == state.folder.writer)
+        unseen = [each.overwrite.micros for each in _last_overwrites(own) if each.follows(generation.seen)]
         latest = max([*unseen, *filter(None, [rebuilt_at])], default=None)
         return Rivalry.LATER if latest and latest > generation.micros else Rivalry.NONE, latest
     sent = _last_overwrites(each.manifest for each in observed.listing.sets)
@@ -68,6 +69,7 @@ def find_rivalry(observed: Observation, folder: FolderChange, rebuilt_at: int | 
         winner = max(contestants, key=lambda each: each.order)
         has_won = winner.manifest.store == store or (rebuilt_at or 0) > winner.overwrite.micros
         return Rivalry.WON if has_won else Rivalry.LOST, max(rebuilt_at or 0, winner.overwrite.micros)
+    # Compare this site's unsent rebuild with the overwrites that have arrived, but are not applied yet.
     cursors = {**observed.cursors, **observed.listing.withdrawn_from(observed.cursors)}
     following = (each for each in sent if rebuilt_at and each.follows(cursors))
     unapplied = [each.overwrite.micros for each in following if _is_from_elsewhere(observed, each.manifest)]
@@ -77,7 +79,7 @@ def find_rivalry(observed: Observation, folder: FolderChange, rebuilt_at: int | 
 
 
 def _is_from_elsewhere(observed: Observation, manifest: Manifest) -> bool:
-    """Return whether another site has sent a change set, or this one from a commit that a restore of its machine has undone."""
+    """Return whether a change set is foreign to this table: from another site, or from a commit that a restore has undone."""
     if manifest.store != observed.request.store.name:
         return True
     table = observed.table
@@ -94,7 +96,7 @@ def rows_of_rival(observed: Observation) -> int:
 
 
 def withdraw_overwrite(observed: Observation) -> bool:
-    """Tell the other sites that this table's last overwrite is to lose to its rivals. Return whether that was still to be done.
+    """Tell the other sites that this table's last overwrite yields to its rivals. Return whether anything was sent.
 
     The message is a change set without versions, which repeats that overwrite with the earliest possible time.
     """

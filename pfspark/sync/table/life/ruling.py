@@ -96,15 +96,16 @@ def _find_table_change(observed: Observation) -> Finding:
 
 
 def _only_feeds(observed: Observation, holds: Holds | None) -> bool:
-    """Return whether the table has only ever added its rows to those of the folder, and this call does no more than that.
+    """Return whether the table only feeds the folder: it has never received rows, and its calls send rows but no deletions.
 
-    Such a table is no copy of the replicated one, so its overwrite or rebuild is a *load*: more rows for the other sites, which
-    compete with none of theirs.
+    Such a table is no copy of the replicated one. Its overwrite or rebuild is therefore a *load*, which only adds rows to the
+    tables of the other sites, and is no rival of their rebuilds.
     """
     state, options, usual = observed.state, observed.options, observed.request.usual
     if state is None or state.folder.generation != observed.listing.generation:
         return False
     has_received = any(writer != state.folder.writer for writer in state.folder.cursors)
+    # `usual` is what the site's calls may do without options, and "pull" is the stored name for only sending.
     may_do_more = options.receives or options.delete or usual.direction != "pull" or usual.delete
     return not (may_do_more or has_received or _expects_deletions(observed, holds))
 
@@ -119,7 +120,8 @@ def _expects_deletions(observed: Observation, holds: Holds | None) -> bool:
 def _has_never_replicated(observed: Observation) -> bool:
     """Return whether a table without records has neither sent rows nor been written by a sync.
 
-    A site that has lost its data may have lost the evidence too. Its table must then be younger than the folder's generation.
+    A site that has lost its data may have lost the evidence too. There, the table counts as new only if it was created after the
+    folder's generation began.
     """
     table, generation = observed.table, observed.listing.generation
     if table is None or generation is None:
@@ -132,7 +134,10 @@ def _has_never_replicated(observed: Observation) -> bool:
 
 
 def _is_redefined(observed: Observation, finding: Finding) -> bool:
-    """Return whether a statement has defined the table again, unseen by the site that has started the folder's generation."""
+    """Return whether the table was rebuilt here without the knowledge of the site that has started the folder's generation.
+
+    The rebuild may be unsent, may have been sent as edits that this other site had not seen, or may be a reseed that has lost.
+    """
     if finding.rebuild and finding.rebuild.redefines:
         return True
     state, generation = observed.state, observed.listing.generation
@@ -154,7 +159,7 @@ def _was_rebuilt_without_records(observed: Observation) -> bool:
     if table is None or table.is_unwritten or observed.incarnation == 1 or observed.options.reset:
         return False
     has_sent_rows = any(each.manifest.has_had_versions and each.manifest.store == request.store.name for each in listing.sets)
-    # A manifest describes the changes sent in one pass. Its `source` identifies the sending table, including its Delta ID.
+    # A manifest's `source` identifies the sending table, including its Delta ID.
     is_source = any(each.manifest.source == observed.source for each in listing.all_sets)
     has_received = any((each.marker or "").startswith(request.marker_prefix) for each in table.history.commits)
     return has_sent_rows and not (is_source or has_received or reseeding.is_unedited_copy(observed))
@@ -169,12 +174,8 @@ def _known_facts(observed: Observation, finding: Finding, holds: Holds | None) -
     folder = _folder_change(observed, change)
     rivalry, rebuilt_at = find_rivalry(observed, folder, _rebuilt_at(observed, finding))
     has_waiting_rows = bool(observed.tally.waiting.get(Wait.SEND)) or bool(state and state.summary.held)
-    # The descriptions (manifests) of the changes in which other sites have sent rows.
-    others = [
-        each.manifest
-        for each in observed.listing.sets
-        if each.manifest.has_had_versions and each.manifest.store != request.store.name
-    ]
+    manifests = (each.manifest for each in observed.listing.sets)
+    sent_by_others = [each for each in manifests if each.has_had_versions and each.store != request.store.name]
     facts = Facts(
         change=change,
         folder=folder,
@@ -185,12 +186,12 @@ def _known_facts(observed: Observation, finding: Finding, holds: Holds | None) -
         never_deletes=not _expects_deletions(observed, holds),
         has_key=bool(state and state.table.key),
         is_redefined=_is_redefined(observed, finding),
-        # A lake that has lost its records may have lost their rows too.
-        has_other_writers=bool(others) or state is None or (change is not Change.NONE and _has_local_rival(observed)),
+        # Without a state, other writers are assumed, because a lake that has lost its records may have lost their rows too.
+        has_other_writers=bool(sent_by_others) or state is None or (change is not Change.NONE and _has_local_rival(observed)),
         has_unsent_edits=any(each.operation for each in observed.user_commits) or has_waiting_rows,
         has_lost_inherited_rows=reseeding.has_lost_inherited_rows(observed),
         has_edits_unseen_by_reseed=reseeding.has_edits_unseen_by_reseed(observed),
-        has_unapplied_rows=any(each.follows(observed.cursors) and not each.key for each in others),
+        has_unapplied_rows=any(each.follows(observed.cursors) and not each.key for each in sent_by_others),
     )
     if change in (Change.REBUILT, Change.RECREATED) and not facts.has_other_writers:
         is_reusable = reseeding.has_reusable_records(observed) and _copies_accept_edits(observed)
@@ -222,7 +223,11 @@ def _folder_change(observed: Observation, change: Change) -> FolderChange:
 
 
 def _rebuilt_at(observed: Observation, finding: Finding) -> int | None:
-    """Return when a user last rebuilt or overwrote the table, in microseconds, if no pass has sent that yet."""
+    """Return when a user last rebuilt or overwrote the table, in microseconds, if no pass has sent that yet.
+
+    If the history no longer has the rebuild's commit, the time that was noted with the rebuild is used. If no single commit is
+    known as the rebuild, as for a table that was created again, the time of the latest commit stands in.
+    """
     table = observed.table
     if not (table and observed.state):
         return None
@@ -242,15 +247,14 @@ def _has_same_definition(observed: Observation) -> bool:
         return False
     if table.schema != listing.schema(listing.complete) or key_for_reseed(observed) != state.table.key:
         return False
-    layout = table.layout()  # the folder has the source's latest layout, and older copies have the one that they inherited
-    has_same_parts = layout.digests() == listing.layout.digests() and (
-        state.layout.inherited is None or layout.has_digests(state.layout.inherited)
-    )
+    # The layout must match both the source's latest one, which the folder has, and the one that older copies have inherited.
+    layout, inherited = table.layout(), state.layout.inherited
+    has_same_parts = layout.digests() == listing.layout.digests() and (inherited is None or layout.has_digests(inherited))
     return has_same_parts and layout.void_columns == listing.layout.void_columns
 
 
 def _copies_accept_edits(observed: Observation) -> bool:
-    """Return whether the other sites' tables can take updates and deletions, because the replicated one is not append-only."""
+    """Return whether the other sites' tables can take updates and deletions. They cannot if the layout is append-only."""
     layout = observed.listing.layout
     return not (layout and layout.properties.get(APPEND_ONLY, "").lower() == "true")
 
@@ -270,7 +274,8 @@ def _with_loss(facts: Facts, observed: Observation) -> tuple[Facts, str]:
     table, evaluator = observed.table, observed.lookup.evaluator
     assert table is not None
     is_sent_as_edits = facts.change is Change.REBUILT and facts.has_other_writers
-    if key := observed.listing.key if is_sent_as_edits else key_for_reseed(observed):
+    key = observed.listing.key if is_sent_as_edits else key_for_reseed(observed)
+    if key:
         refusals.require_key_after_rebuild(observed.request, table, key)
         counts = row_checks.count_valid_rows(lazy(table.hashed_rows(key), ROWS, table.estimated_rows).node)
         [(rows, valid)] = (each.values() for each in evaluator.collect(evaluator.run_few(counts)).to_pylist())
@@ -281,5 +286,6 @@ def _with_loss(facts: Facts, observed: Observation) -> tuple[Facts, str]:
     description = f"a rebuild that has lost {loss.rows:,} of {counted(loss.before, 'row')}"
     if rows > valid:
         description += f", because the key ({', '.join(key or ())}) of {counted(rows - valid, 'row')} is null or not unique"
+    # After files were lost, any loss needs an approval, because it may be damage.
     loses_too_much = loss.exceeds(observed.options.limit) or (observed.is_repaired and loss.rows > 0)
     return replace(facts, loses_too_much=loses_too_much, has_invalid_keys=rows > valid), description

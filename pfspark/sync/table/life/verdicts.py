@@ -23,7 +23,7 @@ from pfspark.sync.table.state.parts import UnsentRebuild
 
 
 def on_all(evaluator: Evaluator, entries: Relation, holds: Holds) -> Command | None:
-    """Return the approval or the rejection that covers all these `HELD` entries, if there is one."""
+    """Return the administrator's pending verdict if it covers every one of the `HELD` entries, and otherwise None."""
     if not holds.request or entries.is_empty:
         return None
     [row] = evaluator.collect(_common_verdict(holds.review(entries.select(struct(HELD)).node))).to_pylist()
@@ -55,29 +55,29 @@ def entry_of_table(observed: Observation) -> Relation:
 
 
 def id_of_rows(table: TableView) -> str:
-    """Return a text that changes whenever the table's rows may have."""
+    """Return a text that identifies the table's present rows: its Delta ID, and the last version that has changed rows."""
     changes = (each.commit.version for each in table.history.commits if each.changes_rows)
     return f"{table.detail.id} {next(changes, 0)}"
 
 
 def single_entry(observed: Observation, direction: str, id: str, name: str) -> Relation:
-    """Return one `HELD` entry. `name` is what `pfspark syncs held` lists."""
+    """Return a list of held changes with one entry. A verdict is bound to its `id`, and `pfspark syncs held` shows its `name`."""
     entry = {"deletion": id, "direction": str(direction), "path": observed.request.store.root_path, "name": name}
     return Relation.of([entry], HELD)
 
 
 def overwrite_id(overwrite: UnsentRebuild) -> str | None:
-    """Return the part of an ID that binds a held deletion to its overwrite. An earlier release has listed its own without."""
+    """Return the suffix for the IDs of an overwrite's held deletions, or None if an earlier release has listed them without."""
     return None if overwrite.version is None else f"overwrite {overwrite.version}"
 
 
 @rule("verdict string")
 def _common_verdict(reviewed: DataFrame) -> DataFrame:
-    """Return one row with the `verdict` on the entries, which is null if any has none. They cannot have different ones."""
+    """Return one row with the `verdict` that all entries share, or null if any entry has none. Their verdicts cannot differ."""
     return reviewed.agg(F.when(F.count("verdict") == F.count("*"), F.min("verdict")).alias("verdict"))
 
 
 @rule(like="entries")
 def _of_statement(entries: DataFrame, *, statement: str) -> DataFrame:
-    """Return the held entries whose ID binds them to a statement."""
+    """Return the held entries whose ID ends with `statement`, which is an `overwrite_id`."""
     return entries.where(F.col("deletion").endswith(f" {statement}"))

@@ -41,22 +41,22 @@ class Alteration:
 
     @property
     def changes(self) -> dict[str, str]:
-        """The digest that each part gets if it changes. It is empty if the part is removed."""
+        """The new digest of each part that differs between the `current` and the `wanted` layout, or "" for a part to remove."""
         present, new = self.current.digests(), self.wanted.digests()
         return {part: new.get(part, "") for part in present | new if present.get(part) != new.get(part)}
 
 
 def plan_alteration(current: Layout, source: Layout, inherited: Mapping[str, str], schema: StructType) -> Alteration:
-    """Merge the layout of a `source` into the `current` one of a table, which has or gets the columns of a portable `schema`."""
+    """Plan how a copy with the `current` layout follows its `source`. The copy has or gets the columns of `schema`."""
     current, source = current.followed(), source.followed()
     return Alteration(source, inherited, current, layouts.merged(current, inherited, layouts.trusted(source, schema)[0], schema))
 
 
 def last_own_announcement(observed: Observation, writer: Writer) -> Manifest | None:
-    """Return the announcement that this table keeps up to date, or None if it is not the source.
+    """Return the last change set in which this table has announced its layout, or None if the table is not the source.
 
-    The source stays so under the new writer that a reset or a refill gives it. So does the copy that has taken its place after a
-    loss.
+    A reset or a refill gives the source a new writer, and a lost source may have been replaced with a copy that the sync has
+    created. The latest announcement of this store then still counts as the table's own.
     """
     complete, state, table = observed.listing.complete, observed.state, observed.table
     latest = latest_announcement(complete)
@@ -74,7 +74,10 @@ def may_have_unsent_layout(observed: Observation) -> bool:
 
 
 def layout_to_follow(observed: Observation, writer: Writer) -> Layout | None:
-    """Return the source's layout if this table may be a copy that has yet to follow it. This runs no statement."""
+    """Return the source's layout if this table may be a copy that lacks some of its changes, and otherwise None.
+
+    This runs no statement. If it is unknown what the table has inherited, it may lack any change that the source has ever made.
+    """
     progress = observed.state.layout if observed.state else LayoutProgress()
     may_be_copy = observed.table and observed.action is Action.SYNCHRONIZE and progress.is_copy is not False
     if not may_be_copy or (source := _layout_of_source(observed, writer)) is None:
@@ -88,26 +91,29 @@ def layout_to_follow(observed: Observation, writer: Writer) -> Layout | None:
 
 
 def _layout_of_source(observed: Observation, writer: Writer) -> Layout | None:
-    """Return the latest layout that another table has announced. One behind a gap waits with its rows."""
+    """Return the source's latest layout, or None if this table is the source or the folder shows no reliable layout.
+
+    An announcement after a gap is ignored, because its change set cannot be applied yet.
+    """
     listing = observed.listing
     latest = latest_announcement(each.manifest for each in listing.sets if each.is_linked)
     if latest is None or latest.writer == writer.label:
         return None
-    # While a compaction has arrived only in part, the folder can show an earlier layout than the table has followed.
+    # If the folder lacks versions that the table has applied, as during a compaction, its latest layout may be outdated.
     applied = {each: cn for each, cn in observed.cursors.items() if store_of(each) == latest.store}
     return latest.layout if listing.has_all_versions(applied) else None
 
 
 def inherited_digests(observed: Observation, current: Layout) -> dict[str, str]:
-    """Return the `Layout.digests` of what a copy with the `current` layout has got from its source.
+    """Return the digest of each layout part that a copy has got from its source, given the copy's `current` layout.
 
-    Without records, as after a kill that followed its creation, it may have got any of the announced layouts. It has then
-    inherited what all of these have, and what it shares with one of them.
+    The state normally has them. Otherwise, as after a kill that followed the copy's creation, it may have got any announced
+    layout. It then counts as having inherited the parts that the source never altered, and the altered ones that it has too.
     """
     if observed.state and (inherited := observed.state.layout.inherited_by(current)) is not None:
         return inherited
     complete = observed.listing.complete
     announced = {part for each in complete if each.layout for part in each.layout.digests().items()}
     altered = altered_parts(complete)
-    in_all, shared = announced - altered, altered & current.digests().items()
-    return dict(sorted(in_all) + sorted(shared))
+    never_altered, shared = announced - altered, altered & current.digests().items()
+    return dict(sorted(never_altered) + sorted(shared))

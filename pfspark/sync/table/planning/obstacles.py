@@ -59,9 +59,10 @@ def find_obstacle(observed: Observation, classified: Classification) -> Notice |
 
 
 def _lost_arrivals(observed: Observation, write: LoggedCommit | None) -> Notice | None:
-    """Return a notice if a `write` of the sync has applied changes which the lake has lost, and an unreachable site may have.
+    """Return a notice if the table has received changes that the lake has since lost, and a site with a replica is unreachable.
 
-    A restored lake that can read no peer takes itself for up to date. Only the table knows better.
+    A restored lake that can reach no peer believes that it is up to date. Only the note in the sync's last `write` to the table
+    shows what is missing, and the unreachable site may still have that.
     """
     note, store = CommitNote.of(write) if write else None, observed.request.store
     if note is None or observed.listing.has_all_versions(note.received):
@@ -119,7 +120,7 @@ def find_rollback(observed: Observation, versions: int) -> Notice | None:
 def _lag(observed: Observation) -> Notice | None:
     """Return a notice if this site has not yet caught up with the other sites' changes to the table, or None if it has.
 
-    A pass that started earlier would take the rows that others have deleted for new ones, and bring them back.
+    A pass that did not wait would take the rows that others have deleted for new ones, and bring them back.
     """
     store, folder = observed.request.store, observed.listing.folder.id
     if wait := waits(observed.lookup, store.org, store.name, [folder], store.runner.settled_stores).get(folder):

@@ -147,7 +147,7 @@ class Plan:
 
         They do if a change set is flagged as an overwrite, or is the first of the writer that started the generation.
         """
-        # The `founder` is that writer, and only a writer's first change set has `START` as its `previous` number.
+        # Only a writer's first change set has `START` as its `previous` number.
         founder = self.observed.listing.generation and self.observed.listing.generation.founder
         return any(each.overwrite or (each.writer == founder and each.previous == START) for each in self.arrivals.ready)
 
@@ -161,7 +161,7 @@ class Plan:
 
     @property
     def lacks_key(self) -> bool:
-        """Whether the table has no key only because it was given none, so that its rows may not be meant to repeat."""
+        """Whether the table has no key although no user has declared it keyless, so that equal rows may be unintended."""
         is_declared = self.observed.request.is_keyless or any(each.is_keyless for each in self.observed.listing.complete)
         return not (self.columns.key or is_declared)
 
@@ -172,11 +172,12 @@ class Plan:
 
     @cached_property
     def unsent_layout(self) -> Layout | None:
-        """The table's layout, if it is the source and the folder lacks that. This may read the table's log."""
+        """The table's layout if this table is the source and has yet to announce it, or else None. This may read the log."""
         observed = self.observed
         if observed.table is None:
             return None
         has_announced = any(each.layout for each in self.writer.change_sets)
+        # A table becomes the source when it reseeds, or when it is the folder's only writer.
         if not has_announced and (self.starts_generation or len(observed.listing.sets) == len(self.writer.change_sets)):
             return observed.table.layout() if observed.options.sends else None
         announced = layout_source.last_own_announcement(observed, self.writer)
@@ -191,15 +192,15 @@ class Plan:
 
     @cached_property
     def layout_to_follow(self) -> Layout | None:
-        """The source's layout, if the pass may write the table, and that may have yet to follow it."""
+        """The source's layout, if the pass may write the table and the table may lack some changes of that layout."""
         return layout_source.layout_to_follow(self.observed, self.writer) if self.may_write else None
 
     @cached_property
     def is_copy(self) -> bool | None:
-        """Whether the table has its definition from the source, or None as long as that does not matter."""
+        """Whether the table has its definition from the source. Finding out may read the log, so it is None until needed."""
         table, state = self.observed.table, self.observed.state
         if self.observed.outdated_table:
-            return self.observed.action is not Action.ADOPT
+            return self.observed.action is not Action.ADOPT  # a replaced table becomes a copy, but an adopted one is not written
         if state and state.layout.is_copy is not None:
             return state.layout.is_copy
         return is_created_by_sync(table) if table and self.layout_to_follow else None
@@ -253,7 +254,7 @@ def has_work(plan: Plan, holds: Holds) -> bool:
         return plan.may_write
     if state is None or plan.situation is not Situation.ROUTINE or observed.attempt.is_full or observed.progress.abandoned:
         return True
-    # A state that is behind commits of other kinds would cost each later pass more statements.
+    # Many commits, or one that changes metadata, need a new state even without edits. Each later pass would read them again.
     is_as_recorded = observed.table and state.table.commit and observed.table.history.has_exactly(state.table.commit)
     has_few_commits = len(observed.new_commits) <= MAX_IDLE_COMMITS and all(each.keeps_metadata for each in observed.new_commits)
     has_table_changed = observed.user_commits or not (is_as_recorded and has_few_commits and observed.shows_all_edits)
@@ -265,7 +266,7 @@ def has_work(plan: Plan, holds: Holds) -> bool:
     have_holds_changed = (
         holds.request or holds_whole_table or {*state.summary.held} != {*holds.current} or _is_announcement_stale(observed)
     )
-    # The records keep the batches that they need in the lake, with any rows that users have deleted since.
+    # Records whose base has left the folder keep its batches in the lake, with any rows that users have deleted since.
     keeps_batches = not state.needs_only(observed.listing.complete)
     return any(
         (has_table_changed, has_folder_changed, has_definition_changed, may_release_keys, have_holds_changed, keeps_batches)
@@ -273,7 +274,7 @@ def has_work(plan: Plan, holds: Holds) -> bool:
 
 
 def _is_layout_due(plan: Plan, state: State) -> bool:
-    """Return whether an earlier pass has left a layout to announce or to follow. What the table has refused is not due again."""
+    """Return whether a layout is still to be announced or followed. A change that the table has refused is not retried."""
     observed = plan.observed
     may_announce = observed.options.sends and layout_source.last_own_announcement(observed, plan.writer)
     return bool((state.layout.has_unsent_layout and may_announce) or (plan.layout_to_follow and not state.summary.layout_notices))
@@ -297,23 +298,25 @@ def _combine_columns(observed: Observation, situation: Situation) -> Columns:
     need are enabled by the sync if it has created the table, and are otherwise left to the user, as is the enabling of wider
     types. This raises an error if the keys or the columns cannot be combined.
     """
+    # `table` is None if the pass replaces the table: its columns do not count. `written_table` has it, for its Delta features.
     request, table, listing = observed.request, observed.table, observed.listing
     key = key_choice.key_of_pass(observed)
-    schema = of_folder = listing.schema(listing.complete)
+    schema = folder_schema = listing.schema(listing.complete)
     if table:
-        schema = refusals.combined_schema(request, of_folder, table, key, is_new=situation is Situation.FIRST)
+        schema = refusals.combined_schema(request, folder_schema, table, key, is_new=situation is Situation.FIRST)
     if not (observed.written_table and observed.options.receives):
-        return Columns(key, schema, are_new_to_folder=schema != of_folder)
+        return Columns(key, schema, are_new_to_folder=schema != folder_schema)
     missing = [*columns.differences(table.schema, schema)] if table else []
     features = [*schema_changes.feature_prerequisites(observed.written_table, schema)]
-    is_own = bool(features) and is_created_by_sync(observed.written_table)
+    sync_enables_features = bool(features) and is_created_by_sync(observed.written_table)
+    left_to_user = [] if sync_enables_features else features
     return Columns(
         key,
         schema,
-        are_new_to_folder=schema != of_folder,
+        are_new_to_folder=schema != folder_schema,
         missing=missing,
-        preparations=[statement for each in features for statement in each.statements] if is_own else [],
-        prerequisites=[*([] if is_own else features), *schema_changes.widening_prerequisites(observed.written_table, missing)],
+        preparations=[statement for each in features for statement in each.statements] if sync_enables_features else [],
+        prerequisites=[*left_to_user, *schema_changes.widening_prerequisites(observed.written_table, missing)],
     )
 
 
@@ -337,10 +340,10 @@ def _find_arrivals(observed: Observation, writer: Writer) -> Arrivals:
     listing = observed.listing
     others = [each for each in listing.sets if each.manifest.writer != writer.label]
     ready = [each.manifest for each in others if each.is_ready and each.manifest.follows(observed.cursors)]
-    # A change set that is not ready needs no wait if one that is ready replaces it.
+    # `reached` has the cursors after the ready change sets. A change set up to them is covered, and needs no wait.
     reached = {**observed.cursors, **{each.writer: each.number for each in sorted(ready, key=lambda each: each.number)}}
     not_ready = [each for each in others if each.manifest.follows(reached)]
     complete = [each.manifest for each in not_ready if each.is_complete and not listing.is_forked(each.manifest)]
-    lost = listing.stores_with_lost_changes() if complete else set()
-    past_gaps = [each for each in complete if each.store in lost]
+    stores_with_losses = listing.stores_with_lost_changes() if complete else set()
+    past_gaps = [each for each in complete if each.store in stores_with_losses]
     return Arrivals(ready, past_gaps, waiting=[each.manifest for each in not_ready if each.manifest not in past_gaps])

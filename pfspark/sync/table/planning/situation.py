@@ -49,11 +49,11 @@ class Writer:
     chain: tuple[Link, ...]
 
     def has_sent_beyond(self, cursors: Mapping[str, int]) -> bool:
-        """Return whether it has sent a change set that records with these cursors lack, as an interrupted pass has."""
+        """Return whether this writer has sent a change set above the records' `cursors`, as happens if a pass is interrupted."""
         return any(each.follows(cursors) for each in self.change_sets)
 
     def lacks_proof(self, cursors: Mapping[str, int]) -> bool:
-        """Return whether versions that it has sent were pruned before the records had them. Their rows then look like edits."""
+        """Return whether a change set of this writer was pruned before the records had it. Its rows then look like edits."""
         return any(each.superseded_by is not None and each.follows(cursors) for each in self.change_sets)
 
 
@@ -131,7 +131,7 @@ def _writer(observed: Observation) -> Writer:
         label = generation.founder
     else:
         label = _earlier_label(observed) or generations.new_writer(request.store.name)
-    # A change set `is_linked` if it and all earlier ones of its writer are complete. `START` means that nothing was sent.
+    # `floor` is the highest number ever used, and `last` the highest that the folder has without a gap. `START` means none.
     own = [each for each in observed.listing.sets if each.manifest.writer == label]
     floor = max((observed.cursors.get(label, START), *(each.manifest.number for each in own)))
     last = max((Link(each.manifest.number, each.manifest.token) for each in own if each.is_linked), default=Link(START, ""))

@@ -21,7 +21,7 @@ class UnsentCommits(NamedTuple):
 
     @property
     def spans(self) -> list[tuple[int, int]]:
-        """The versions before and after each series of these commits that no other change interrupts, oldest first."""
+        """The version ranges that hold these commits and no other change of rows, oldest first, as (version before, last)."""
         wanted = {each.commit.version for each in self.commits}
         changes = (each.commit.version for each in reversed(self.table.history.commits) if each.changes_rows)
         series = ([*versions] for is_wanted, versions in groupby(changes, wanted.__contains__) if is_wanted)
@@ -29,27 +29,31 @@ class UnsentCommits(NamedTuple):
 
 
 def find_unsent_commits(observed: Observation, table: TableView) -> UnsentCommits | None:
-    """Return the commits whose rows the folder may lack, or None if the history does not show them all.
+    """Return the table's commits whose rows the folder may lack, or None if the history does not show them all.
 
-    These are the users' commits that are not known to be sent, and the latest writes of the sync if the folder has lost what they
-    have applied.
+    These are the users' commits that are not known to be sent. They also include the sync's latest writes, if the folder has lost
+    the versions that these writes have applied.
     """
     request, listing = observed.request, observed.listing
     table = table.with_history_from(table.commit.version - SEARCHED_COMMITS)
     writes = [each for each in table.history.commits if request.is_own_marker(each.marker, listing.generation)]
-    lost = [*takewhile(lambda each: (note := CommitNote.of(each)) and not listing.has_all_applied(note.received), writes)]
+    lost_writes = [*takewhile(lambda each: (note := CommitNote.of(each)) and not listing.has_all_applied(note.received), writes)]
     if (sent := _last_sent_version(observed, table, writes)) is None:
         return None
-    start = min([sent, *(each.commit.version - 1 for each in lost)])
+    start = min([sent, *(each.commit.version - 1 for each in lost_writes)])
     if len(commits := table.history.after(start)) < table.commit.version - start:
         return None
-    explained = {each.commit.version for each in writes[len(lost) :]}
+    intact_writes = {each.commit.version for each in writes[len(lost_writes) :]}
     changing = (each for each in commits if each.changes_rows and each.operation != "CREATE TABLE")
-    return UnsentCommits(table, [each for each in changing if each.commit.version not in explained])
+    return UnsentCommits(table, [each for each in changing if each.commit.version not in intact_writes])
 
 
 def _last_sent_version(observed: Observation, table: TableView, writes: Sequence[LoggedCommit]) -> int | None:
-    """Return the latest version of the table up to which the folder has all its edits, or None if none is known."""
+    """Return the latest version of the table up to which the folder has all its edits, or None if none is known.
+
+    The evidence is the notes of the sync's `writes` (newest first), the manifests and the state. Without any, the result is -1
+    for a table that the sync has created and whose whole history is known, so that every commit is examined.
+    """
     notes = (note for each in writes if (note := CommitNote.of(each)) and note.sent_up_to is not None)
     noted = next((each.sent_up_to for each in notes if observed.listing.has_all_applied(each.cursors)), None)
     sent = [each.version for each in _sent_commits(observed) if table.history.match(each) is Match.SAME]

@@ -78,7 +78,7 @@ class Base(BaseModel, frozen=True):
 
 
 def batches_within(digests: Mapping[str, Digest], wanted: Sequence[Bounds] | None) -> dict[str, Digest]:
-    """Return the batches that can have a row within any of some bounds, or all if these are unknown."""
+    """Return the batches that may have a row within any of the `wanted` bounds, or all batches if `wanted` is None."""
     return {
         body: digest for body, digest in digests.items() if wanted is None or any(overlap(digest.bounds, each) for each in wanted)
     }
@@ -98,9 +98,8 @@ def implied_records(
     def build(spark: SparkSession) -> DataFrame:
         # Decode only the key columns and the row hash. All other fields are the same for every row, and `add_to` adds them.
         decoded = encoding.decode(bodies.frame(spark), schema, [*identity.key_fields], stores_keys=not base.key, fields=["hash"])
-        versions = base.version.add_to(
-            keys.of_values(decoded, identity).selectExpr(f"{identity.key} AS key", "hash"), base.writer
-        )
+        hashed = keys.of_values(decoded, identity).selectExpr(f"{identity.key} AS key", "hash")
+        versions = base.version.add_to(hashed, base.writer)
         return row_decisions.as_settled_records(versions).withColumn("step", F.lit(base.step).cast("bigint"))
 
     return Relation(build, schema=result, estimated_rows=rows)

@@ -30,13 +30,12 @@ class CommitNote(NamedTuple):
     def after(state: State, version: int) -> CommitNote:
         """Return the note for the write of a pass that has read a `version` of the table, and leaves a `state`."""
         is_all_written = not (state.tally.waiting.get(Wait.WRITE) or state.folder.superseding)
-        return CommitNote(
-            state.folder.writer, state.folder.cursors, version if state.has_sent_all_edits else None, is_all_written
-        )
+        sent_up_to = version if state.has_sent_all_edits else None
+        return CommitNote(state.folder.writer, state.folder.cursors, sent_up_to, is_all_written)
 
     @staticmethod
     def of(commit: LoggedCommit) -> CommitNote | None:
-        """Return the note of a commit, or None if a user or an earlier release has made it."""
+        """Return the note of a commit, or None if it has none, like the commits of users and of earlier releases."""
         fields = dict(parse_qsl(commit.note))
         try:
             sent_up_to = int(fields.pop("sent")) if "sent" in fields else None
@@ -51,7 +50,10 @@ class CommitNote(NamedTuple):
         return {each: number for each, number in self.cursors.items() if each != self.writer}
 
     def following(self, marker: str) -> str:
-        """Return the text with which to tag the commit. The label of a writer has a tilde, unlike the other names."""
+        """Return the text with which to tag the commit: the `marker`, followed by this note as a query string in brackets.
+
+        The cursors are stored under the labels of their writers. These have a tilde, so they cannot collide with other fields.
+        """
         fields = {"writer": self.writer, "written": "all" if self.is_all_written else "some"}
         sent = {} if self.sent_up_to is None else {"sent": self.sent_up_to}
         return f"{marker}[{urlencode({**fields, **sent, **self.cursors})}]"

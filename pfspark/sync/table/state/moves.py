@@ -1,8 +1,6 @@
 """Let a table keep its records when it is moved, or when its name changes only in letter case.
 
 Records belong to a pair, which includes the table's name. They are therefore copied to the pair of the new name.
-
-`renew` extends the caller's lock.
 """
 
 from __future__ import annotations
@@ -62,18 +60,20 @@ def is_same_table(store: AnyStore, former: Health, table: TableView | None) -> b
     # These are the last one or two states that passes have stored, each with the table's ID and commit at that time.
     if table is None or not (states := records_of(store, former).unsettled_states):
         return False
-    logged = [
-        (each.table.table_id, each.table.commit and table.with_history_of(each.table.commit).history, each.table.commit)
-        for each in states
-    ]
+    positions = [each.table for each in states]
+    logged = [(each.table_id, each.commit and table.with_history_of(each.commit).history, each.commit) for each in positions]
     # CREATE OR REPLACE can give a table another ID, but keeps its log.
     if not any(
         id == table.detail.id or (history and commit and commit.digest and history.has_exactly(commit))
         for id, history, commit in logged
     ):
         return False
-    remaining = open_named(store, former.target)
-    return remaining is None or remaining.detail.id != table.detail.id or remaining.detail.location == table.detail.location
+    at_former_name = open_named(store, former.target)
+    return (
+        at_former_name is None
+        or at_former_name.detail.id != table.detail.id
+        or at_former_name.detail.location == table.detail.location
+    )
 
 
 def take_over(request: Request, former: Health, renew: Renew) -> None:

@@ -29,8 +29,8 @@ class Tally:
     Attributes:
         rows: The keys whose record has a `hash`.
         stored: The records, including superseded ones.
-        writes: The passes that have written records since the `State.merged_after`.
-        recent: The records that these have written.
+        writes: The passes that have written records since the step `State.merged_after`.
+        recent: The records that these passes have written.
         unchecked: The versions that have arrived or were sent since a pass last looked for superseded ones.
         waiting_rows: The waiting keys whose record has a `hash`.
         table_rows: The rows that the table has, including those that wait to be sent. A release that did not count them has
@@ -121,7 +121,7 @@ class TablePosition:
         return columns.parsed(self.columns)
 
     def as_read(self, table: TableView) -> Self:
-        """Return this position with all that it keeps of a view whose rows a pass has read."""
+        """Return this position at the version of `table` that a pass has read, with its columns, properties and CHAR lengths."""
         return replace(self, padded_columns=table.padded_columns).with_definition_of(table).at_commit(table, table.commit)
 
     def with_definition_of(self, table: TableView) -> Self:
@@ -131,7 +131,7 @@ class TablePosition:
     def at_commit(self, table: TableView, commit: Commit) -> Self:
         """Return this position moved to one of its table's commits.
 
-        It keeps any ID that it has, because a table that was replaced since that commit has another.
+        A recorded table ID is kept, because `table` has another ID if it was replaced after that commit.
         """
         stamp = local_files.commit_stamp(table.detail.location, commit.version)
         return replace(self, table_id=self.table_id or table.detail.id, commit=commit, stamp=stamp)
@@ -156,7 +156,11 @@ class LayoutProgress:
     pending_layout: Layout | None = None
 
     def inherited_by(self, current: Layout) -> dict[str, str] | None:
-        """Return `inherited`, updated with the changes in `altering` that the table's `current` layout shows to be made."""
+        """Return the digests of the layout parts that the table has got from its source, or None if they are unknown.
+
+        A pass may have been interrupted while `altering` some parts. Such a change counts as made if the table's `current` layout
+        has the intended digest, or lacks the part.
+        """
         if self.inherited is None:
             return None
         present = current.digests()

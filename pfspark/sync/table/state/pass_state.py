@@ -89,7 +89,7 @@ class State:
         return not (has_unsent or self.table.has_hidden_edits or self.is_in_doubt)
 
     def continuing(self, last: State | None, records: int) -> State:
-        """Return this new state, in which the records of the `last` one count too. Its pass stores this many `records`."""
+        """Return this new state, in which the records of the `last` state still count. Its pass adds this many `records`."""
         if last is None:
             state = replace(self, first_step=self.step, merged_after=self.step - 1)
         else:
@@ -102,19 +102,19 @@ class State:
         return replace(self, base=base)._left_out_of_merges()
 
     def with_base(self, base: Base) -> State:
-        """Return this state with the costs that a pass has added to its `base`."""
+        """Return this state with an updated `base`, whose `wide_reads` include those of this pass."""
         return replace(self, base=base)
 
     def needs_only(self, change_sets: Iterable[Manifest]) -> bool:
-        """Return whether the records need the batches of no other change set than these."""
+        """Return whether the records can be read from these change sets alone: they have no base, or it is one of them."""
         return self.base is None or any(map(self.base.is_described_by, change_sets))
 
     def _left_out_of_merges(self) -> State:
-        """Return this state, after which the next merge of records begins. Copying those of its step would cost too much."""
+        """Return this state with its step excluded from later merges of records, because copying so many would cost too much."""
         return replace(self, merged_after=self.step, tally=replace(self.tally, writes=0, recent=0))
 
     def _with_merged(self, records: int, *, stored: int) -> State:
-        """Return this state, whose step has merged all records after `merged_after` into this many, which leaves `stored`."""
+        """Return this state with its tally after a merge that has written this many `records`, and leaves `stored` in all."""
         merged = replace(self, tally=replace(self.tally, stored=stored, writes=1, recent=records))
         return merged._left_out_of_merges() if records >= UNMERGED_RECORDS else merged
 
@@ -169,7 +169,10 @@ class State:
         return replace(self, intention=intention, table=replace(self.table, marker=marker))
 
     def with_write_found(self, table: TableView, write: Commit) -> State:
-        """Return this intended state as it counts now that the table's history shows its `write`, but before that is checked."""
+        """Return this intended state with the table's ID, after its `write` was found in the history. It is not confirmed yet.
+
+        A state whose pass has created or replaced the table has no commit so far, and gets that of the write.
+        """
         return replace(self, table=replace(self.table, table_id=table.detail.id, commit=self.table.commit or write))
 
     def with_write_unmarked(self) -> State:
@@ -183,7 +186,7 @@ class State:
         return replace(self._next(), confirms=self.step, intention=None, table=written)
 
     def with_altered_rows(self, tally: Tally) -> State:
-        """Return this state with the counts that include the rows which its write has altered. The next pass reports these."""
+        """Return this state with a `tally` that counts the rows which its write has altered. The next pass reports them."""
         return replace(self, tally=tally).revisiting_waiting_keys()
 
     def with_damaged_rows(self, tally: Tally) -> State:
@@ -203,11 +206,11 @@ class State:
         return replace(self._next(), table=replace(self.table, detail=None)).awaiting_layout(None)
 
     def with_edits_repeated(self) -> State:
-        """Return the state that follows the statements for its `removed_edits`. The next pass takes them for a user's."""
+        """Return the next state after the `removed_edits` were made again. The next pass sends them like a user's edits."""
         return replace(self._next(), table=replace(self.table, removed_edits=[]))
 
     def with_source_followed(self, inherited: dict[str, str], notices: Iterable[Notice]) -> State:
-        """Return the state that follows the statements for the parts in `altering`. `notices` describe those that have failed."""
+        """Return the next state after the ALTER statements that follow the source's layout. `notices` describe failed ones."""
         summary = replace(self.summary, notices=[*self.summary.row_notices, *notices])
         return replace(self._next(), table=replace(self.table, detail=None), summary=summary).about_to_alter(inherited, {})
 
@@ -217,7 +220,7 @@ class State:
         return replace(self, confirms=None, table=replace(moved, detail=None, marker=None, written=None, unsent_rebuild=None))
 
     def with_versions_checked(self) -> State:
-        """Return this state for a pass that counts the superseded versions, so that the wait for the next count starts again."""
+        """Return this state with no `unchecked` versions, because its pass looks for superseded ones."""
         return replace(self, tally=replace(self.tally, unchecked=0))
 
     def with_records_rewritten(self) -> State:
@@ -227,7 +230,7 @@ class State:
         return rewritten._with_merged(self.tally.keys, stored=self.tally.keys)
 
     def with_recent_records_merged(self, records: int) -> State:
-        """Return the state that follows a copy of the current `records` of the steps above `merged_after`."""
+        """Return the next state after the records of the steps above `merged_after` were merged into this many `records`."""
         return self._next()._with_merged(records, stored=self.tally.stored - self.tally.recent + records)
 
     def retired(self, drop: Generation, *, incarnation: int, after_step: int) -> State:
@@ -242,5 +245,5 @@ class State:
 
 
 def next_step(after: int) -> int:
-    """Return a new step. It is the system time if possible, so that a restored lake does not use a marker twice."""
+    """Return a step above `after`. It is the time in microseconds if possible, so that a restored lake repeats no marker."""
     return max(time.time_ns() // 1000, after + 1)

@@ -50,7 +50,7 @@ _STAMP = "pair string, step bigint, at timestamp"
 
 @dataclass(frozen=True)
 class Records:
-    """The records of a pair as a pass found them, and their writer.
+    """The records of a pair as a pass has found them, with the methods that read and write them.
 
     Attributes:
         stored: All rows of the table, including superseded ones and those of other pairs. They are not read yet, unless they are
@@ -79,16 +79,19 @@ class Records:
         return read_records(self.tables, self.evaluator, self.pair).states[:1] != self.states[:1]
 
     def of_state(self, state: State | None, *, within: Sequence[Bounds] | None = None) -> Relation:
-        """Return all records of a state, including superseded ones. Those of rows that are not `within` bounds may be missing."""
+        """Return a state's stored records, including superseded ones, and those that its base implies.
+
+        With `within`, the batches of the base that lie outside these bounds are skipped.
+        """
         return self._with_implied(self.stored_in(state), state, bases.batches_within(self._base_batches(state), within), ALL_KEYS)
 
     def look_up(
         self, state: State | None, keys: KeyFilter, count: int, listed: Iterable[Manifest]
     ) -> tuple[Relation, State | None]:
-        """Return the records of about `count` keys that a filter accepts, including superseded ones, and the state to continue.
+        """Return the records of the keys that a filter accepts, including superseded ones, and the updated state.
 
-        That state counts the passes that have read most of its base, so that the implied records are stored once deriving them
-        costs too much. `listed` has the complete change sets of the folder.
+        `count` estimates these keys, and `listed` has the folder's complete change sets. The updated state notes what reading its
+        base has cost, so that the implied records are stored once deriving them costs too much.
         """
         stored = keys.of_records(self.stored_in(state))
         if state is None or state.base is None:
@@ -183,10 +186,7 @@ class Records:
         self.tables.writer.append(TABLE_RECORDS, self.evaluator.rows_to_append(copied.union(updated)))
 
     def _delete(self, condition: str) -> None:
-        """Delete the pair's rows that meet an SQL condition, including those that list the batches of its base.
-
-        That list is stored under the pair's ID with `BASE_SUFFIX` appended.
-        """
+        """Delete the pair's rows that meet an SQL condition, including the list of its base's batches (under `BASE_SUFFIX`)."""
         self.tables.writer.delete(TABLE_RECORDS, f"{in_list('pair', [self.pair, self.pair + BASE_SUFFIX])} AND ({condition})")
 
     def remove_obsolete(self, state: State) -> None:
@@ -201,10 +201,11 @@ class Records:
         are_unsorted = last.tally.table_rows is None and last.first_step == state.first_step and tally.keys > UNMERGED_RECORDS
         is_base_spent = state.base is not None and state.base.is_spent
         rewrites_all = are_unsorted or is_base_spent or tally.stored - tally.keys > max(tally.keys, MIN_SUPERSEDED)
-        is_new_start = self.oldest_step is not None and self.oldest_step < state.first_step
-        if not (rewrites_all or tally.writes >= MAX_WRITES or is_new_start) or (current := self.read_again(state)) is None:
+        has_earlier_steps = self.oldest_step is not None and self.oldest_step < state.first_step
+        is_due = rewrites_all or tally.writes >= MAX_WRITES or has_earlier_steps
+        if not is_due or (current := self.read_again(state)) is None:
             return
-        if rewrites_all or is_new_start:
+        if rewrites_all or has_earlier_steps:
             self._delete(f"step < {current._rewrite(state).first_step if rewrites_all else state.first_step}")
         else:
             self._delete(f"step > {state.merged_after} AND step < {current._merge_recent(state).step}")
@@ -263,9 +264,9 @@ def read_all_records(tables: Tables, evaluator: Evaluator, pairs: Sequence[str])
 
 
 def pairs_needing_batches(tables: Tables, evaluator: Evaluator) -> set[str]:
-    """Return the pairs whose records are derived from batches, and so keep these in the lake."""
+    """Return the pairs whose records list the batches of a base, and so keep these batches in the lake."""
     stored = tables.recent_snapshot().relation(TABLE_RECORDS)
-    described = stored.where(lambda column: (column("state") > "") & (column("key") > ""))
+    described = stored.where(lambda column: (column("state") > "") & (column("key") > ""))  # only such a list's rows have both
     pairs = _distinct_pairs(described.select(struct("pair string")).fetched().node)
     return {row["pair"].removesuffix(BASE_SUFFIX) for row in listed(evaluator, evaluator.run_few(pairs), "pair")}
 

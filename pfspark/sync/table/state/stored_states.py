@@ -39,7 +39,7 @@ def from_json(text: str) -> State:
 
 
 def _completed(stored: Mapping[str, Any]) -> dict[str, Any]:
-    """Derive the fields that an earlier release has not stored."""
+    """Return the fields of a stored state, with those that its release did not have derived from their predecessors."""
     fields = {"writer": stored.get("writer_beside_base"), **stored}
     if "unsent_rebuild" not in stored and stored.get("overwritten_at"):
         fields["unsent_rebuild"] = {"micros": stored["overwritten_at"]}
