@@ -480,12 +480,14 @@ def _outside(changes: DataFrame, *, ranges: DataFrame) -> DataFrame:
 def _batches(changes: DataFrame, edits: DataFrame, *, content: DataFrame, summaries: DataFrame | None) -> DataFrame:
     """Return a row for each batch that the store has, given its `changes` and the local `edits` that are still pending.
 
-    `content` has the ranges of change numbers whose content the store holds. The steps are one rule to save queries.
+    `content` has the ranges of change numbers whose content the store has. If there are `summaries`, each stands in for the
+    changes of a large change set that were not read. The steps are one rule to save queries.
     """
     # Each batch is an item: take the winning version of each item, apply the pending edits, and keep the batches.
     versions = items.versions(items.held_versions(changes, applied=content))
     batches = change_sets.batches(documents.after_edits(versions, edits, winners=items.winning_versions(versions)))
     if summaries is None:
         return batches
+    # A summary is outdated if any change that was read, or any pending edit, concerns one of the batches that it stands for.
     edited = changes.selectExpr("folder", "object AS item").union(edits.select("folder", "item"))
     return change_sets.with_summaries(batches, summaries=summaries, edited=edited, content=content)

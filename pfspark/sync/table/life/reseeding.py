@@ -6,6 +6,7 @@ from dataclasses import replace
 
 from pfspark.errors import RefusedError, UsageError
 from pfspark.rules import row_checks, row_decisions
+from pfspark.rules.change_sets import START
 from pfspark.rules.row_decisions import Wait
 from pfspark.sync.table.change_sets import generations
 from pfspark.sync.table.change_sets.generations import Generation
@@ -88,9 +89,12 @@ def after_interrupted_reseed(observed: Observation) -> Observation:
         return observed
     last = max(sent, key=lambda each: each.number)
     state = state.after_unrecorded_reseed(table, last)
-    # A negative `previous` marks a writer's first change set. If that was a difference, the records remain valid.
-    if generation.extends(state.folder.generation, state.folder.cursors) and last.previous < 0:
+    # If the reseed has sent only the rows that differ from the records, and nothing since, these records are still those of the
+    # new generation. Otherwise the state stays in the former one, and the pass rebuilds the records from the folder.
+    has_sent_only_reseed = last.previous == START
+    if has_sent_only_reseed and generation.extends(state.folder.generation, state.folder.cursors):
         state = state.in_generation(generation, generation.founder)
+    # The pass looks for edits since the state's commit, which has changed, so the history must reach that one.
     return with_state(replace(observed, table=table.with_history_of(last.commit)), state)
 
 

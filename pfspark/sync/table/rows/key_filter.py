@@ -104,26 +104,33 @@ def key_filter(evaluator: Evaluator, schema: StructType, key: Sequence[str], *ke
     # Dividing the keys into several ranges sorts them in one task, so too many keys form one range. For a key of one column the
     # limit is lower: the ranges of many keys leave almost nothing out, and only add comparisons for each row.
     key_count = sum(each.estimated_rows for each in keys)
-    is_ranked = key_count <= (limits.MAX_ROWS if len(names) > 1 else FEW_ROWS)
+    is_divided = key_count <= (limits.MAX_ROWS if len(names) > 1 else FEW_ROWS)
     found = _ranges(
         *(each.node for each in keys),
         decoded=tuple(identity.decoded_key().values()),
         literals=tuple(literals),
-        is_ranked=is_ranked,
+        is_divided=is_divided,
     )
-    rows: list[dict[str, Any]] = evaluator.collect(found).to_pylist()
-    texts = [(row["lows"][0], row["highs"][0]) for row in rows if row["is_text"]]
-    ranges, count = [(row["lows"], row["highs"]) for row in rows if not row["is_text"]], len(names)
-    values = [dict(zip(names, zip(lows[:count], highs[:count], strict=True), strict=True)) for lows, highs in ranges]
-    bounds = [bounds_of(bounded, lows[count:], highs[count:]) for lows, highs in ranges] if key else None
-    many_keys = keys if FEW_ROWS < key_count <= BROADCAST_KEYS else ()
-    # `NULL_KEY` is the encoded form of every key that has a null column.
-    return KeyFilter(texts, () if any(low == NULL_KEY for low, _ in texts) else values, bounds, many_keys)
+    texts, values, bounds = list[tuple[str, str]](), list[dict[str, tuple[str, str]]](), list[Bounds]()
+    for row in evaluator.collect(found).to_pylist():
+        lows, highs = row["lows"], row["highs"]
+        if row["is_encoded"]:
+            texts.append((lows[0], highs[0]))
+        else:
+            values.append({name: (lows[index], highs[index]) for index, name in enumerate(names)})
+            bounds.append(bounds_of(bounded, lows[len(names) :], highs[len(names) :]))
+    has_null_key = any(low == NULL_KEY for low, _ in texts)  # no range of values includes a null
+    return KeyFilter(
+        texts=texts,
+        values=() if has_null_key else values,
+        bounds=bounds if key else None,
+        many_keys=keys if FEW_ROWS < key_count <= BROADCAST_KEYS else (),
+    )
 
 
-@rule("is_text boolean, lows array<string>, highs array<string>")
-def _ranges(*keys: DataFrame, decoded: tuple[str, ...], literals: tuple[tuple[int, str], ...], is_ranked: bool) -> DataFrame:
-    """Divide the keys into ranges twice: by their text, and by the values that it encodes, whose order differs.
+@rule("is_encoded boolean, lows array<string>, highs array<string>")
+def _ranges(*keys: DataFrame, decoded: tuple[str, ...], literals: tuple[tuple[int, str], ...], is_divided: bool) -> DataFrame:
+    """Divide the keys into ranges twice: by their text (`is_encoded`), and by the values that it encodes, whose order differs.
 
     Each of the `literals` has the position of a `decoded` value, and a template of SQL that turns its bounds into text.
     """
@@ -131,8 +138,8 @@ def _ranges(*keys: DataFrame, decoded: tuple[str, ...], literals: tuple[tuple[in
     rows = union_all(*(each.select("key") for each in keys)).selectExpr("key", *map("{} AS {}".format, decoded, names))
 
     def grouped(order: Sequence[str], *by: str) -> Any:
-        """Split the keys, sorted by `order`, into `MAX_RANGES` groups (one unless `is_ranked`), and these further by `by`."""
-        group = F.ntile(MAX_RANGES).over(Window.partitionBy(F.lit(0)).orderBy(*order)) if is_ranked else F.lit(0)
+        """Split the keys, sorted by `order`, into `MAX_RANGES` groups (one unless `is_divided`), and these further by `by`."""
+        group = F.ntile(MAX_RANGES).over(Window.partitionBy(F.lit(0)).orderBy(*order)) if is_divided else F.lit(0)
         return rows.withColumn("range", group).groupBy("range", *map(F.expr, by))
 
     def bounds(function: str) -> Any:
@@ -142,4 +149,4 @@ def _ranges(*keys: DataFrame, decoded: tuple[str, ...], literals: tuple[tuple[in
     # As text, 9999 and 10000 are far apart. So keys that start differently get different ranges.
     texts = grouped(["key"], "left(key, 2)").agg(F.array(F.min("key")).alias("lows"), F.array(F.max("key")).alias("highs"))
     values = [grouped(names).agg(bounds("min").alias("lows"), bounds("max").alias("highs"))] if names else []
-    return union_all(*(each.select(F.lit(each is texts).alias("is_text"), "lows", "highs") for each in (texts, *values)))
+    return union_all(*(each.select(F.lit(each is texts).alias("is_encoded"), "lows", "highs") for each in (texts, *values)))

@@ -239,16 +239,17 @@ class Records:
 
 
 def read_records(tables: Tables, evaluator: Evaluator, pair: str) -> Records:
-    """Read the last states of a pair."""
+    """Return the `Records` of a pair. Only its last states are read now."""
     return read_all_records(tables, evaluator, [pair])[pair]
 
 
 def read_all_records(tables: Tables, evaluator: Evaluator, pairs: Sequence[str]) -> dict[str, Records]:
-    """Read the last states of some pairs, with one query."""
+    """Return the `Records` of each pair. Only their last states are read now, in one query for all pairs."""
 
     def query(snapshot: Snapshot) -> tuple[Relation, list[dict[str, Any]]]:
         """Return the whole of `table_records`, unread, and the last state rows of the pairs, newest first."""
         stored = snapshot.relation(TABLE_RECORDS, cache=True)
+        # The rows of keys have no state. A comparison lets Delta skip their files by its statistics.
         states = stored.where(lambda column: column("pair").isin([*pairs]) & (column("state") > ""))
         last = _last_states(states.select(struct("pair string, step bigint, state string, at timestamp")).fetched().node)
         rows = evaluator.collect(evaluator.run_few(last, max_rows=STEPS_READ * len(pairs)))
@@ -260,7 +261,7 @@ def read_all_records(tables: Tables, evaluator: Evaluator, pairs: Sequence[str])
     for row in rows:
         found[row["pair"]].append(stored_states.from_json(row["state"]))
     oldest = {row["pair"]: row["oldest_step"] for row in rows}
-    return {pair: Records(tables, evaluator, pair, stored, _counting(found[pair]), oldest.get(pair)) for pair in pairs}
+    return {pair: Records(tables, evaluator, pair, stored, _states_that_count(found[pair]), oldest.get(pair)) for pair in pairs}
 
 
 def pairs_needing_batches(tables: Tables, evaluator: Evaluator) -> set[str]:
@@ -276,7 +277,7 @@ def _distinct_pairs(rows: DataFrame) -> DataFrame:
     return rows.select("pair").distinct()
 
 
-def _counting(states: Sequence[State]) -> list[State]:
+def _states_that_count(states: Sequence[State]) -> list[State]:
     """Return the two newest valid states. One that confirms a step which no longer exists is not valid.
 
     That happens if a lease ends during a write to the table: a second process takes over and discards the intended step, and the
