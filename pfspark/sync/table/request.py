@@ -31,6 +31,7 @@ class Request:
         insists_on_key: Whether the call is refused if it names another key than the replicated one, or if no key is known.
             Otherwise the replicated key holds, and a table that declares none has none.
         inherits_access: Whether the directory of a new copy gets the access of its parent, instead of being private.
+        is_writer: Whether this site's file lets it send the table. Otherwise `options` only receive, whatever the call has said.
     """
 
     store: Store
@@ -44,6 +45,7 @@ class Request:
     is_keyless: bool = False
     insists_on_key: bool = False
     inherits_access: bool = False
+    is_writer: bool = True
 
     @property
     def pair(self) -> str:

@@ -34,12 +34,14 @@ class NotDeltaError(UsageError):
 class TableName:
     """A table as the user has named it (`shown`), and in `sql`. `path` is None if it is in a catalog.
 
-    Every view of the table is opened from this, so it also selects the columns that they show.
+    Every view of the table is opened from this, so it also selects the columns that they show: the lower-case `columns` that
+    this site's file lists, or all if that is None.
     """
 
     shown: str
     sql: str
     path: str | None
+    columns: frozenset[str] | None = None
 
     def projection_of(self, rows: DataFrame) -> Projection:
         """Return the `Projection` (the replicated columns) for a DataFrame that was read from any version of the table."""
