@@ -53,7 +53,8 @@ class Replicate:
         """Keep the Delta tables of a schema equal to those of the other sites: receive, make a pass over each table, and send.
 
         Call it on a schedule at each site. A call that omits `tables`, `exclude`, `folder`, `direction`, `delete` or `max_delete`
-        does no more than this site's earlier calls did. See `pfspark docs replicate`.
+        does no more than this site's earlier calls did. No option lets it do more than the organization's file declares.
+        See `pfspark docs replicate` and `pfspark docs sharing`.
 
         Args:
             schema: A schema of a catalog, or a directory whose subdirectories are Delta tables.
@@ -131,7 +132,7 @@ class Replicate:
             max_delete=max_delete,
             is_refill=refill,
         )
-        permissions = Permissions(choices, options)
+        permissions = Permissions(choices, options, site.name)
         request = SchemaRequest(site, resolved, permissions, policy_exempt, commands, limit, names_folder=folder is not None)
         return replicate(
             request,

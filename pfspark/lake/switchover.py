@@ -37,7 +37,7 @@ class Switchover:
         Args:
             tables: Names or paths of tables, as `pfspark tables` shows them. The last part is enough if it is unique. Defaults to
                 all, including those of a replicated schema that no call has seen yet.
-            sites: The sites to wait for, by the names of their stores or hosts. Defaults to all others that are not retired.
+            sites: The sites to wait for, by the names of their stores or hosts. Defaults to all others that replicate a table.
             at_most: How long to wait, as a timedelta or a text such as `10m`. With zero, the sites are read once.
             org: Organization name. Optional if the lake has only one.
             progress: Called after each reading of the sites, with the completed and total number of pairs of a table and a site.
@@ -56,7 +56,9 @@ class Switchover:
         named = [sites] if isinstance(sites, str) else list(sites or ())
         selected = sites_of(self._context, self._context.resolve_org(org), named)
         names = [os.fspath(each) for each in listed]
-        return wait_for_tables(selected, names, parse_wait(at_most), progress or (lambda done, total: None))
+        return wait_for_tables(
+            selected, names, parse_wait(at_most), progress or (lambda done, total: None), needs_all_sites=bool(named)
+        )
 
 
 def sites_of(context: LakeContext, org: str, names: Sequence[str] = ()) -> Sites:

@@ -180,11 +180,11 @@ file | string | path of the scenario file
             "plan", "a planned or applied change from an organization file", "apply, init", """
 org | string | organization name
 what | string | add, change, remove, stays (kept although not in the file) or same
-of | string | organization, option, store, link, folder or replica
+of | string | organization, option, host, store, link, folder, replica, schema or table
 name | string | name of the object; for a replica, the folder path
 before | map<string,string> | old values of the changed settings, in configuration syntax; all settings for stays and remove
 after | map<string,string> | new values
-says | string? | why the object is kept or, for a retired store, what it still holds
+says | string? | why the object is kept, what a retired store still holds, or what starts or stops leaving this site
 """),
         _record(
             "organization", "an organization's configuration, in the structure of an organization file", "show", f"""
@@ -198,6 +198,7 @@ stores | map<string,map<string,string>> | settings of each store
 links | array<map<string,string>> | site links; an entry with `sites` applies in both directions
 folders | map<string,map<string,string>> | properties and replicas of each folder, by path
 hosts? | map<string,string> | location of each host's lake; absent if the organization runs in one lake
+schemas? | map<string,map<string,string>> | settings of each declared schema, and of each table as `schema.table`
 """),
         _record(
             "option", "a policy option and its effective value", "org show", f"""
@@ -567,6 +568,9 @@ conflicts | bigint? | number of row versions that have lost a conflict
 last_pass | time? | last pass that had work or, if later, the last sign of life of `replicate`
 verified_at | time? | time of the last `--verify` that could compare its rows
 limits | array<string> | `local` if it stays at this site, or else the options that a call keeps although it omits them
+sites | array<string>? | the sites that this site's file lists for it; null for all
+writers | array<string>? | the sites that may send their changes of it; null for all
+local_columns | array<string> | its columns that stay at this site
 problems | array<struct<{_SYNC_PROBLEM}>> | why it may differ from the other sites, as in `sync_status` records
 """),
         _record(

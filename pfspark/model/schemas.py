@@ -52,6 +52,7 @@ at | timestamp | time of the configuration change
 host | string | name of this lake among the organization's hosts; null if the organization runs in one lake
 hosts | string | location of each host's lake, as JSON; null if the organization runs in one lake
 rejoined | boolean | whether this lake replaces a lost lake of the same host
+schemas | string | which tables and columns go to which site, as JSON; null if no file has declared that
 """),
             "administrators",
         ),
@@ -284,7 +285,7 @@ ADDED_COLUMNS = {
     "rounds": ("facts",),
     "receipts": ("counts",),
     "content": ("blocks",),
-    "organizations": ("host", "hosts", "rejoined"),
+    "organizations": ("host", "hosts", "rejoined", "schemas"),
     "edits": ("batch_id", "query_id", "base", "has_default_time"),
     "deferred_edits": ("base", "has_default_time"),
 }

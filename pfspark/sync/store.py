@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, TypeAlias
 import pyarrow as pa
 from pyspark.sql import DataFrame
 
+from pfspark.config.schema_specs import SchemaSpec
 from pfspark.documents.privacy import Privacy
 from pfspark.model.blocks import Block, BlockList
 from pfspark.query.lookup import Lookup
@@ -63,6 +64,9 @@ class Store(AnyStore, Protocol):
     def is_rolled_back(self) -> bool:
         """Return whether a peer knows rounds that the lake has lost, and no round has recovered from that yet."""
 
+    def declared_table(self) -> tuple[str, SchemaSpec]:
+        """Return the table's name that this folder would have in a replicated schema, and that schema's declaration."""
+
     def folder_names(self, folders: Collection[str]) -> dict[str, str]:
         """Return the name of each folder in edit IDs. It is the same before and after the folder gets an ID."""
 
@@ -100,12 +104,14 @@ class TableFolder(NamedTuple):
     Attributes:
         folder: The same folder, or None if the store has no replica of it.
         creator: The store that has created it.
+        listed: The stores on its replica list.
         superseded: The later folders with the same path, each with the store that has created it before it knew this one.
     """
 
     store: Store
     folder: Folder | None
     creator: str
+    listed: frozenset[str]
     superseded: Mapping[str, str]
 
     def superseded_of(self, store: str) -> list[str]:
@@ -118,11 +124,13 @@ class SchemaFolders(NamedTuple):
 
     Attributes:
         by_table: The folder of each table by the table's name in lower case. Of several, all sites choose the oldest.
-        limits: The text that `Site.set_limits` has stored, once for each folder of that path that has any.
+        limits: The text that each store in service has passed to `Site.set_limits`, once for each folder of that path.
+        exists: Whether any folder has that path.
     """
 
     by_table: dict[str, TableFolder]
-    limits: list[str]
+    limits: dict[str, list[str]]
+    exists: bool
 
 
 class Site(AnyStore, Protocol):
@@ -140,11 +148,23 @@ class Site(AnyStore, Protocol):
     def set_limits(self, limits: str) -> bool:
         """Store the limits of this store's calls with the schema's folder, if that exists. Return whether they are new."""
 
+    def declared_schemas(self) -> dict[str, SchemaSpec]:
+        """Return what this site's file declares about each schema, by the name of its folder."""
+
+    def declare_schema(self, spec: SchemaSpec) -> None:
+        """Replace the declaration of this schema, as if the site had applied a file with it."""
+
+    def create_folder(self) -> None:
+        """Create the schema's folder, unless it exists."""
+
     def may_be_first(self) -> bool:
         """Return whether this is a host that has not rejoined, and no host that it can read has ever had a folder."""
 
-    def add_folders(self, names: Collection[str], unreplicated: Collection[str]) -> None:
-        """Create folders for tables, with a replica at every store, and give this store a replica of the `unreplicated` ones."""
+    def add_folders(self, replicas: Mapping[str, Collection[str]], unreplicated: Collection[str]) -> None:
+        """Create a folder with some `replicas` for each of these tables, and add this store to the `unreplicated` folders."""
+
+    def remove_replicas(self, stores: Mapping[str, Collection[str]]) -> None:
+        """Take some stores off the replica list of each of these folders, which must keep at least one."""
 
     def set_erase_within(self, limit: timedelta | None) -> bool:
         """Store the limit of the erasure with the schema's folder, which is created if necessary. Return whether that is new."""

@@ -38,6 +38,10 @@ class Schema:
         counts = {name: {key: count for key, count in each.items() if count} for name, each in results.items()}
         return {name: each for name, each in counts.items() if each}
 
+    def declare(self, *, prune: bool = False, **settings):
+        """Apply the organization's file with these settings for the schema, and return the plan."""
+        return self.lake.apply({**self.sites.declared, "schemas": {"sales": settings}}, prune=prune)
+
     def rebuild(self, table: str, query: str, properties: dict[str, str] = FEED, *, keeps_log: bool = False) -> None:
         """Build a table again, with CREATE OR REPLACE or with DROP and CREATE."""
         if not keeps_log:

@@ -33,7 +33,7 @@ def permissions_after(*calls, replicated=()):
     for number, call in enumerate(calls):
         choices = Choices(**call | {"exclude": frozenset(call.get("exclude", ()))})
         limits = after_call(limits, choices, replicated if number else ())
-    return Permissions(choices, Options("both", (), True, False, choices.max_delete, False, False, False, True), limits)
+    return Permissions(choices, Options("both", (), True, False, choices.max_delete, False, False, False, True), "eu", limits)
 
 
 @pytest.mark.parametrize(

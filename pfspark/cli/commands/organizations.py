@@ -23,7 +23,7 @@ commands = typer.Typer()
 org_commands = typer.Typer(help="Show or change an organization's options.")
 commands.add_typer(org_commands, name="org", rich_help_panel=PANEL)
 
-File = Annotated[str, typer.Argument(help="TOML file with the profile, policy, hosts, stores, links and folders.")]
+File = Annotated[str, typer.Argument(help="TOML file with the profile, policy, hosts, stores, links, folders and schemas.")]
 Editor = Annotated[str | None, typer.Option("--store", help="Store for folder edits. Defaults to the first with the hierarchy.")]
 
 
@@ -55,7 +55,7 @@ def apply_plan(lake: Lake, plan: Plan, *, json: bool, dry_run: bool = False) -> 
 
     declared = plan.as_declared()
     shown = plan if json else declared
-    records = (record for record in shown.lines() if json or record["what"] != PlanAction.SAME)
+    records = (record for record in shown.lines() if json or record["what"] != PlanAction.SAME or record["says"])
     screen.print_records(records, json=json)
     if plan.left_out:
         screen.note(f"Ignored scenario-only settings: {', '.join(plan.left_out)}")

@@ -18,6 +18,8 @@ from pfspark.errors import NotArrivedError, UsageError
 from pfspark.model.output_schemas import JsonRecord
 from pfspark.model.units import counted, parse_wait
 
+_DECLARED = ("sites", "writers", "local_columns")
+
 commands = typer.Typer()
 tables = typer.Typer()
 commands.add_typer(tables, name="tables", rich_help_panel=PANEL)
@@ -44,6 +46,7 @@ def list_tables(
         _explain_missing(records)
     elif not json:
         _explain_limits(records)
+        _explain_declarations(records)
         _explain_problems(records)
 
 
@@ -56,6 +59,16 @@ def _explain_limits(records: Sequence[JsonRecord]) -> None:
     for limits, names in affected.items():
         label = "Local to this site" if limits == LOCAL else f"Replicated with {limits}"
         screen.note((f"{label}: {', '.join(names)}", "dim"))
+
+
+def _explain_declarations(records: Sequence[JsonRecord]) -> None:
+    affected = defaultdict[str, list[str]](list)
+    for record in records:
+        settings = (f"{name.replace('_', ' ')} {', '.join(record[name])}" for name in _DECLARED if record[name])
+        if text := "; ".join(settings):
+            affected[text].append(record["table"])
+    for text, names in affected.items():
+        screen.note((f"Declared with {text}: {', '.join(names)}", "dim"))
 
 
 def _explain_problems(records: Sequence[JsonRecord]) -> None:

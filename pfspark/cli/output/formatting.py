@@ -268,9 +268,10 @@ def _plan(record: JsonRecord) -> Sequence[Part]:
             changes = ((name, before.get(name, "default"), after.get(name, "default")) for name in {**before, **after})
             details = "; ".join(filter(None, (", ".join(f"{name} {old} → {new}" for name, old, new in changes), record["says"])))
         case PlanAction.STAYS:
-            details = ": ".join(filter(None, (_format_pairs(before) if record["of"] == "replica" else "", record["says"])))
+            has_kept_settings = record["of"] in ("replica", "schema", "table")
+            details = ": ".join(filter(None, (_format_pairs(before) if has_kept_settings else "", record["says"])))
         case _:
-            details = _format_pairs(after or before)
+            details = "; ".join(filter(None, (_format_pairs(after or before), record["says"])))
     return (sign, style), record["of"], (record["name"], style), details
 
 

@@ -94,6 +94,7 @@ class Organization(ConfigModel):
     stores: dict[str, Any] = Field(default_factory=dict)
     folders: dict[str, Any] = Field(default_factory=dict)
     links: list[Any] = Field(default_factory=list)
+    schemas: dict[str, Any] = Field(default_factory=dict)
     end: Any = None
     interval: Any = None
     seed: Any = None

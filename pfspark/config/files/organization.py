@@ -1,4 +1,4 @@
-"""Parse an organization file: profile, policy, hosts, stores, links and folders, in the syntax of scenario files.
+"""Parse an organization file: profile, policy, hosts, stores, links, folders and schemas, in the syntax of scenario files.
 
 Omitted settings stay unspecified. Applying the file keeps their existing values, or else uses the scenario defaults.
 """
@@ -12,7 +12,9 @@ from typing import Any
 
 from pfspark.config.files import grammar, values
 from pfspark.config.files.properties import encode_properties, encode_schedule
+from pfspark.config.files.schemas import parse_schemas
 from pfspark.config.files.topology import folders_by_path, parse_hosts, parse_links, parse_stores
+from pfspark.config.schema_specs import SchemaSpec
 from pfspark.errors import ProfileError, ScenarioError, UsageError
 
 SCENARIO_KEYS = ("end", "interval", "seed", "faults", "steps")
@@ -53,6 +55,8 @@ class OrganizationSpec:
     """The location of each host's lake, as written."""
     has_implied_stores: bool = False
     """Whether the `stores` are not in the file, but follow from its hosts."""
+    schemas: Mapping[str, SchemaSpec] = field(default_factory=dict)
+    """The declarations of replicated schemas, by the names of their folders."""
 
 
 def read(document: Mapping[str, Any], file: str, stores: Mapping[str, str]) -> OrganizationSpec:
@@ -95,6 +99,7 @@ def _parse(document: Mapping[str, Any], file: str, stores: Mapping[str, str]) ->
         has_implied_stores=has_implied_stores,
         links={(link.from_site, link.to_site): {"cost": link.cost, "delay_s": int(link.delay.total_seconds())} for link in links},
         folders={path: _folder(path, entries[path], context) for path in sorted(entries, key=_depth)},
+        schemas=parse_schemas(config.schemas, context.stores),
         ignored_keys=tuple(
             [key for key in SCENARIO_KEYS if key in config.specified()]
             + [HOLDS_KEY] * any(isinstance(x, dict) and HOLDS_KEY in x for x in entries.values())

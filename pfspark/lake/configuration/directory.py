@@ -65,10 +65,10 @@ class Directory:
         now = datetime.now(UTC)
         start_time = time_of(start) or (existing and existing["start"]) or now.replace(hour=0, minute=0, second=0, microsecond=0)
         options_text = differences_text(policy, defaults)
-        hosting = {name: existing[name] for name in ADDED_COLUMNS["organizations"]} if existing else {}
+        declared = {name: existing[name] for name in ADDED_COLUMNS["organizations"]} if existing else {}
         self._context.write_directory(
             "organizations",
-            {**hosting, "org": org, "profile": profile, "options": options_text, "start": start_time, "suspended": suspended},
+            {**declared, "org": org, "profile": profile, "options": options_text, "start": start_time, "suspended": suspended},
         )
 
     def store(

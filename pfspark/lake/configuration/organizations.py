@@ -16,8 +16,10 @@ from pyspark.sql import functions as F
 
 from pfspark.config.files import values
 from pfspark.config.files.documents import Document, organization_document
+from pfspark.config.files.schemas import format_schemas
 from pfspark.config.policy import DEFAULT_ORG, differences, differences_text, expand_groups, load_profile, override
 from pfspark.config.resources import conf_folder
+from pfspark.config.schema_specs import SchemaSpec, specs_of
 from pfspark.errors import RefusedError, UsageError
 from pfspark.lake.configuration import host_planning, planning
 from pfspark.lake.configuration.planning import OrganizationState, Plan
@@ -41,6 +43,7 @@ from pfspark.query.syncs import sync_health
 from pfspark.replication.hosts.topology import hosts_of
 from pfspark.replication.state import organizations
 from pfspark.spark.graph.dag import rule
+from pfspark.storage.delta import table_creation
 
 
 class Organizations:
@@ -143,10 +146,23 @@ def plan_declaration(
     )
     if entry is not None and any(row["action"] != Action.SET_FOLDER for row in plan.rows["edits"]):
         check_hierarchy_is_current(context, name, hosting)
+    _check_erasure_limits(context, declaration.schemas)
     name_warnings.check_stores(plan.rows["stores"], existing.values())
     # Also compare with folders that will be pruned: a misspelled path would replace a folder with an empty one.
     name_warnings.check_folders(declaration.folders, plan.paths)
     return replace(plan, made_of=versions)
+
+
+def _check_erasure_limits(context: LakeContext, schemas: Mapping[str, SchemaSpec]) -> None:
+    """Raise RefusedError if this lake cannot erase deleted rows within the limit of some schema."""
+    if not (limits := {name: limit for name, each in schemas.items() if (limit := each.erasure_limit)}):
+        return
+    from pfspark.sync.replicate import erasure
+
+    history = table_creation.retained_history(context.tables)
+    for name, limit in limits.items():
+        if problem := erasure.history_problem(limit, history, context.where, lambda shortest: f"declare {shortest}"):
+            raise RefusedError(f"Nothing was changed, because of [schemas.{name}]: {problem}.")
 
 
 def _edit_versions(context: LakeContext) -> tuple[int, ...]:
@@ -213,7 +229,15 @@ def declaration_record(
         **formatted,
         **({"hosts": {name: each["lake"] for name, each in declaration["hosts"].items()}} if "hosts" in declaration else {}),
         "links": [planning.as_strings(each) for each in declaration["links"]],
+        **({"schemas": dict(_flat_schemas(declaration["schemas"]))} if "schemas" in declaration else {}),
     }
+
+
+def _flat_schemas(schemas: Mapping[str, Any]) -> Iterator[tuple[str, dict[str, str]]]:
+    """Yield the settings of each schema as strings, and those of each table under the name `schema.table`."""
+    for name, settings in schemas.items():
+        yield name, planning.as_strings({each: value for each, value in settings.items() if each != "tables"})
+        yield from ((f"{name}.{table}", planning.as_strings(each)) for table, each in settings.get("tables", {}).items())
 
 
 def update_options(
@@ -333,6 +357,7 @@ def _declaration(
             for path, refs in sorted(view.paths().items())
             if not all(each in replicated for ref in refs for each in view.descendants(ref) if not view.folders[each].dead)
         },
+        **({"schemas": schemas} if (schemas := format_schemas(specs_of(row))) else {}),
     }
     return reader.at[org], declaration, editor
 

@@ -21,32 +21,20 @@ from pfspark.config.files.properties import DEFAULT_SITE, STORE_DEFAULTS, format
 from pfspark.config.files.values import expect_parent
 from pfspark.config.policy import OPTIONS, differences, differences_text, expand_groups, load_profile, override, text_of
 from pfspark.config.resources import conf_folder
+from pfspark.config.schema_specs import specs_text
 from pfspark.errors import RefusedError, UsageError
+from pfspark.lake.configuration.changes import Change, compared, kept, with_defaults
 from pfspark.lake.configuration.host_planning import Hosting
-from pfspark.model.constants import NAME, PARENT, REPLICA_PREFIX, ROOT, Action, Listing, PlanAction
+from pfspark.lake.configuration.schema_planning import Sites, plan_schemas
+from pfspark.model.constants import NAME, PARENT, ROOT, Action, Listing, PlanAction
 from pfspark.model.edit_rows import edit_row
-from pfspark.query.folders.store_view import Folder, StoreView
+from pfspark.query.folders.store_view import Folder, StoreView, replica_entries
 from pfspark.replication.directory import policy_of
 
 if TYPE_CHECKING:
     from pfspark.config.files.organization import OrganizationSpec
 
 Row = Mapping[str, Any]
-
-
-@dataclass(frozen=True)
-class Change:
-    """A planned change to an organization, option, host, store, link or folder, with values in configuration syntax."""
-
-    what: PlanAction
-    of: str
-    name: str
-    before: Mapping[str, Any] = field(default_factory=dict)
-    after: Mapping[str, Any] = field(default_factory=dict)
-    says: str | None = None
-    """The reason why an object is kept or, when a store is retired, the replicas and edits that it still has."""
-    defaults: frozenset[str] = frozenset()
-    """The settings of a new object that the declaration omits."""
 
 
 @dataclass(frozen=True)
@@ -131,23 +119,28 @@ def plan(declared: OrganizationSpec, existing: OrganizationState, *, prune: bool
     Raise UsageError for an unknown profile or option, and RefusedError for an edit that the store would refuse.
     """
     declared = replace(declared, stores=existing.hosting.with_hosts(declared.stores))
-    changes, entry = _plan_organization(declared, existing, prune, at.replace(hour=0, minute=0, second=0, microsecond=0))
     store_changes, stores = _plan_stores(declared, existing, prune)
     link_changes, links = _plan_links(declared, existing, prune)
     all_stores = {**existing.stores, **{row["store"]: row for row in stores}}
+    in_service = {name for name, row in all_stores.items() if not row["retired"]}
+    local = {*filter(existing.hosting.is_local, in_service)}
+    sites = Sites(local, in_service - local)
+    schema_changes, schemas = plan_schemas(declared.schemas, existing.entry, sites, prune=prune, revision=place)
+    today = at.replace(hour=0, minute=0, second=0, microsecond=0)
+    changes, entry = _plan_organization(declared, existing, prune, today, specs_text(schemas))
     default_replicas = [
         name for name, row in all_stores.items() if not row["retired"] and (name in declared.stores or not declared.stores)
     ]
     folders, paths = _FolderPlanner(existing, at, place), [*existing.view.paths()]
     if reason := existing.hosting.skips_folders:
-        folders.changes += (_kept("folder", path, {}, reason) for path in declared.folders)
+        folders.changes += (kept("folder", path, {}, reason) for path in declared.folders)
     else:
         folders.declare(declared, default_replicas, {name for name, row in all_stores.items() if row["retired"]}, prune)
     all_links = {**existing.links, **{(row["from_site"], row["to_site"]): row for row in links}}
     return Plan(
         org=existing.name,
         store=existing.view.store or None,
-        changes=(*changes, *_plan_hosts(declared, existing), *store_changes, *link_changes, *folders.changes),
+        changes=(*changes, *_plan_hosts(declared, existing), *store_changes, *link_changes, *folders.changes, *schema_changes),
         rows={"organizations": entry, "stores": stores, "links": links, "edits": folders.rows},
         unlinked=unlinked(all_stores.values(), (pair for pair, row in all_links.items() if row["cost"] is not None)),
         paths=paths,
@@ -173,9 +166,9 @@ def unlinked(stores: Iterable[Row], links: Iterable[tuple[str, str]]) -> tuple[s
 
 
 def _plan_organization(
-    declared: OrganizationSpec, existing: OrganizationState, prune: bool, today: datetime
+    declared: OrganizationSpec, existing: OrganizationState, prune: bool, today: datetime, schemas: str | None
 ) -> tuple[list[Change], list[dict[str, Any]]]:
-    """Plan the changes to the profile, start time, suspension state and options."""
+    """Plan the changes to the profile, start time, suspension state and options. The row also gets the `schemas`."""
     entry, overrides, is_valid = existing.entry, {}, False
     if entry is not None:
         with suppress(UsageError):  # an invalid policy is replaced
@@ -190,21 +183,21 @@ def _plan_organization(
         "suspended": bool((entry or {}).get("suspended")) if declared.suspended is None else declared.suspended,
     }
     before = {name: entry[name] for name in settings} if entry else {}
-    change = _change("organization", existing.name, _format_settings(before), _format_settings(settings), is_new=entry is None)
-    changes = [_with_defaults(change, [name for name in settings if getattr(declared, name) is not None])]
+    change = compared("organization", existing.name, _format_settings(before), _format_settings(settings), is_new=entry is None)
+    changes = [with_defaults(change, [name for name in settings if getattr(declared, name) is not None])]
     declared_options = dict(expand_groups(declared.options))
     old_texts, new_texts = ({name: text_of(value) for name, value in each.items()} for each in (overrides, options))
     for name in (each for each in OPTIONS if each in overrides or each in options):
         if name in overrides and name in options and overrides[name] == options[name] and name not in declared_options:
-            changes.append(_kept("option", name, {"value": old_texts[name]}))
+            changes.append(kept("option", name, {"value": old_texts[name]}))
         else:
             old_values, new_values = ({"value": each[name]} if name in each else {} for each in (old_texts, new_texts))
-            changes.append(_change("option", name, old_values, new_values, is_new=not old_values))
+            changes.append(compared("option", name, old_values, new_values, is_new=not old_values))
     row = {**(entry or {}), "org": existing.name, **settings, "options": differences_text(policy, defaults)}
-    hosts = existing.hosting.columns()
-    if is_valid and (before, overrides) == (settings, options) and hosts.items() <= row.items():
+    columns = existing.hosting.columns() | {"schemas": schemas}
+    if is_valid and (before, overrides) == (settings, options) and columns.items() <= row.items():
         return changes, []
-    return changes, [row | hosts]
+    return changes, [row | columns]
 
 
 def _plan_hosts(declared: OrganizationSpec, existing: OrganizationState) -> Iterator[Change]:
@@ -215,9 +208,9 @@ def _plan_hosts(declared: OrganizationSpec, existing: OrganizationState) -> Iter
         if name not in after:
             yield Change(PlanAction.REMOVE, "host", name, old_values)
         elif name in declared.hosts:
-            yield _change("host", name, old_values, new_values, is_new=name not in before)
+            yield compared("host", name, old_values, new_values, is_new=name not in before)
         else:
-            yield _kept("host", name, old_values, "a store refers to it" if name in in_use else None)
+            yield kept("host", name, old_values, "a store refers to it" if name in in_use else None)
 
 
 def _plan_stores(
@@ -243,7 +236,7 @@ def _plan_stores(
         else:
             row = {**entry, "retired": False, **settings}
         old_values, new_values = (format_store(each) for each in (entry or {}, row))
-        change = _with_defaults(_change("store", name, old_values, new_values, is_new=entry is None), format_store(settings))
+        change = with_defaults(compared("store", name, old_values, new_values, is_new=entry is None), format_store(settings))
         retires = row["retired"] and entry is not None and not entry["retired"]
         changes.append(replace(change, says=existing.needed().get(name)) if retires else change)
         if old_values != new_values:
@@ -252,7 +245,7 @@ def _plan_stores(
         if name in declared.stores or entry["retired"]:
             continue
         if not prune or name in existing.needed():
-            changes.append(_kept("store", name, format_store(entry), existing.needed().get(name) if prune else None))
+            changes.append(kept("store", name, format_store(entry), existing.needed().get(name) if prune else None))
         else:
             changes.append(Change(PlanAction.REMOVE, "store", name, format_store(entry), {"retired": True}))
             rows.append({**entry, "retired": True})
@@ -278,7 +271,7 @@ def _plan_links(
         entry = existing.links.get(pair, {})
         row = {**entry, "org": existing.name, "from_site": pair[0], "to_site": pair[1], **settings}
         old_values, new_values = (_format_link(each) for each in (entry, row))
-        changes.append(_change("link", _link_name(pair), old_values, new_values, is_new=not entry))
+        changes.append(compared("link", _link_name(pair), old_values, new_values, is_new=not entry))
         if old_values != new_values:
             rows.append(row)
     for pair, entry in existing.links.items():
@@ -286,7 +279,7 @@ def _plan_links(
             changes.append(Change(PlanAction.REMOVE, "link", _link_name(pair), _format_link(entry)))
             rows.append({**entry, "cost": None, "delay_s": None})
         elif pair not in declared.links:
-            changes.append(_kept("link", _link_name(pair), _format_link(entry)))
+            changes.append(kept("link", _link_name(pair), _format_link(entry)))
     return changes, rows
 
 
@@ -344,7 +337,7 @@ class _FolderPlanner:
                     raise RefusedError(
                         f"Folder {path!r} lists only retired stores as replicas: {', '.join(skipped)}. Add an active store."
                     )
-                self.changes.append(_kept("replica", path, {"replicas": skipped}, reason))
+                self.changes.append(kept("replica", path, {"replicas": skipped}, reason))
             if not refs:
                 self._check_no_remote_change(path)
                 self._create(path, replicas or tuple(default_replicas), entry.properties)
@@ -371,7 +364,7 @@ class _FolderPlanner:
             raise UsageError(f"Folder {path!r} has no replicas. List its replicas or declare a store.")
         parent_path, _, name = path.rpartition("/")
         parent = self.refs_by_path[parent_path][0] if parent_path else ROOT
-        values = {NAME: name, PARENT: parent, **_entries(replicas, Listing.LISTED), **properties}
+        values = {NAME: name, PARENT: parent, **replica_entries(replicas, Listing.LISTED), **properties}
         self.refs_by_path[path] = [f"@{self._edit(path, Action.CREATE_FOLDER, None, values)}"]
         self.changes.append(Change(PlanAction.ADD, "folder", path, {}, _folder_settings(replicas, properties)))
 
@@ -387,16 +380,16 @@ class _FolderPlanner:
         if added and folder.is_fallback:  # it would drop off the list as soon as another store is on it
             added += listed
         if changed or added:
-            self._edit(path, Action.SET_FOLDER, ref, {**changed, **_entries(added, Listing.LISTED)})
+            self._edit(path, Action.SET_FOLDER, ref, {**changed, **replica_entries(added, Listing.LISTED)})
         if removed and prune:
-            self._edit(path, Action.SET_FOLDER, ref, _entries(removed, Listing.REMOVED))
+            self._edit(path, Action.SET_FOLDER, ref, replica_entries(removed, Listing.REMOVED))
         old_values, new_values = (
             _folder_settings(sorted(listed), old_properties),
             _folder_settings(sorted(folder.listed), folder.properties),
         )
-        self.changes.append(_change("folder", path, old_values, new_values, is_new=False))
+        self.changes.append(compared("folder", path, old_values, new_values, is_new=False))
         if removed and not prune:
-            self.changes.append(_kept("replica", path, {"replicas": removed}))
+            self.changes.append(kept("replica", path, {"replicas": removed}))
 
     def _plan_undeclared(self, declared: set[str], prune: bool) -> None:
         """Keep or prune the folders that are not declared. Deleting a folder also deletes its descendants."""
@@ -405,21 +398,21 @@ class _FolderPlanner:
                 folder = self.view.folders[ref]
                 settings = format_folder(folder)
                 if any(each in self.replicated and not self.view.folders[each].dead for each in self.view.descendants(ref)):
-                    self.changes.append(_kept("folder", path, settings, "it has replicated tables"))
+                    self.changes.append(kept("folder", path, settings, "it has replicated tables"))
                     continue
                 if not prune:
-                    self.changes.append(_kept("folder", path, settings))
+                    self.changes.append(kept("folder", path, settings))
                     continue
                 if self._has_unseen_descendants(ref):
                     reason = f"another store added a subfolder, and the change has not reached {self.view.store}"
-                    self.changes.append(_kept("folder", path, settings, reason))
+                    self.changes.append(kept("folder", path, settings, reason))
                     continue
                 if not folder.dead:
                     self._edit(path, Action.DELETE_FOLDER, ref, {})
                     self.deleted.add(ref)
                 elif self.deleted.isdisjoint(self.converged_view().ancestors(ref)):
                     reason = f"another store moved the folder, and the change has not reached {self.view.store}"
-                    self.changes.append(_kept("folder", path, settings, reason))
+                    self.changes.append(kept("folder", path, settings, reason))
                     continue
                 self.changes.append(Change(PlanAction.REMOVE, "folder", path, settings))
 
@@ -462,37 +455,7 @@ def _folder_settings(replicas: Sequence[str], properties: Mapping[str, str]) -> 
     return {"replicas": list(replicas)} | format_properties(properties)
 
 
-def _entries(stores: Iterable[str], listing: Listing) -> dict[str, str]:
-    return {f"{REPLICA_PREFIX}{store}": str(listing) for store in stores}
-
-
-# --- changes ----------------------------------------------------------------------------------------------------------
-
-
-def _change(object_type: str, name: str, before: Row, after: Row, *, is_new: bool) -> Change:
-    """Compare the settings of an object. An update lists only the settings that differ."""
-    if is_new:
-        return Change(PlanAction.ADD, object_type, name, {}, after)
-    if before == after:
-        return Change(PlanAction.SAME, object_type, name, before, after)
-    names = [each for each in {**before, **after} if before.get(each) != after.get(each)]
-    old_values, new_values = ({each: settings[each] for each in names if each in settings} for settings in (before, after))
-    return Change(
-        PlanAction.CHANGE if new_values or object_type != "option" else PlanAction.REMOVE,
-        object_type,
-        name,
-        old_values,
-        new_values,
-    )
-
-
-def _with_defaults(change: Change, declared: Iterable[str]) -> Change:
-    """Record which settings of a new object are not among the `declared` ones."""
-    return replace(change, defaults=frozenset(change.after).difference(declared)) if change.what == PlanAction.ADD else change
-
-
-def _kept(object_type: str, name: str, settings: Row, reason: str | None = None) -> Change:
-    return Change(PlanAction.STAYS, object_type, name, settings, settings, reason or "not in the file; use --prune to remove it")
+# --- formats ----------------------------------------------------------------------------------------------------------
 
 
 def as_strings(settings: Row) -> dict[str, str]:

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from datetime import timedelta
 from functools import cache, partial
 
 from pfspark import cntext
 from pfspark.config.files.properties import encode_properties
+from pfspark.config.schema_specs import SchemaSpec, name_of_folder, specs_of, specs_text
 from pfspark.errors import UsageError
 from pfspark.lake.context import LakeContext
 from pfspark.lake.editing.edits import start_batch, submit_batch
@@ -16,22 +17,11 @@ from pfspark.lake.editing.folder_batch import FolderBatch
 from pfspark.lake.editing.sync_store import LakeAccess, LakeStore
 from pfspark.lake.importing.mail_history import stable_names
 from pfspark.lake.submission.bulk import writable_org
-from pfspark.model.constants import (
-    ERASE_WITHIN,
-    HIERARCHY,
-    MAX_TIME,
-    NAME,
-    OF_REPLICATE,
-    PARENT,
-    REPLICA_PREFIX,
-    ROOT,
-    Action,
-    Listing,
-)
+from pfspark.model.constants import ERASE_WITHIN, HIERARCHY, MAX_TIME, NAME, OF_REPLICATE, PARENT, ROOT, Action, Listing
 from pfspark.model.paths import escape_name, unescape_name
 from pfspark.query.folders import folder_refs
 from pfspark.query.folders.related_folders import RelatedFolders
-from pfspark.query.folders.store_view import StoreView
+from pfspark.query.folders.store_view import StoreView, replica_entries
 from pfspark.query.lookup import Lookup
 from pfspark.sync.store import SchemaFolders, Site, TableFolder
 from pfspark.sync.table.change_sets.listing import open_folders
@@ -62,13 +52,18 @@ def _only_store(context: LakeContext, org: str) -> str:
     return local[0]
 
 
+def _limits_property(store: str) -> str:
+    """Return the name of the property in which a schema's folder has the limits of a store."""
+    return f"{OF_REPLICATE}:{store}"
+
+
 class _LakeSite(LakeAccess):
     def at(self, path: str) -> Site:
         return _LakeSite(self._context, self.org, self.name, path, path)
 
     @property
     def _limits_property(self) -> str:
-        return f"{OF_REPLICATE}:{self.name}"
+        return _limits_property(self.name)
 
     def read_folders(self) -> SchemaFolders:
         with self._context.pinned():
@@ -85,16 +80,17 @@ class _LakeSite(LakeAccess):
                 LakeStore(self._context, self.org, self.name, first, paths[first], root_names[first], is_rolled_back),
                 opened.get(first),
                 self._creator(first),
+                frozenset(view.folders[first].listed),
                 {each: self._creator(each) for each in later if len(view.descendants(each)) == 1},
             )
             for name, (first, *later) in chosen.items()
         }
-        stored = (
-            folder.of_replicate.get(self._limits_property)
-            for each, folder in view.folders.items()
-            if view.path(each) == self.root_path
-        )
-        return SchemaFolders(tables, sorted(filter(None, stored)))
+        roots = [folder.of_replicate for each, folder in view.folders.items() if view.path(each) == self.root_path]
+        limits = {
+            store: sorted(each[name] for each in roots if name in each)
+            for store, name in ((store, _limits_property(store)) for store in folder_refs.stores_of(lookup, self.org))
+        }
+        return SchemaFolders(tables, limits, exists=bool(roots))
 
     def limits_of_other_folders(self) -> dict[str, str]:
         with self._context.pinned():
@@ -138,23 +134,34 @@ class _LakeSite(LakeAccess):
     def _creator(self, folder: str) -> str:
         return self.name if folder.startswith("@") else cntext.split_label(folder.rpartition(":")[0])[0]
 
+    def declare_schema(self, spec: SchemaSpec) -> None:
+        entry = self._context.organization_entry(self.org)
+        specs = specs_of(entry) | {name_of_folder(self.root_path): spec}
+        self._context.write_directory("organizations", {**entry, "schemas": specs_text(specs)})
+
+    def create_folder(self) -> None:
+        batch = start_batch(self._context, self.org, self.name)
+        self._root_in(batch)
+        submit_batch(self._context, batch, None)
+
     def may_be_first(self) -> bool:
         hosts = self._context.hosts(self.org)
         return hosts is not None and not (hosts.rejoined or self.runner.has_peer_with_folders(self.org))
 
-    def add_folders(self, names: Collection[str], unreplicated: Collection[str]) -> None:
-        batch, properties = start_batch(self._context, self.org, self.name), self._new_properties()
-        parent = self._root_in(batch) if names else ROOT
-        for name in names:
-            batch.add(Action.CREATE_FOLDER, None, {NAME: escape_name(name), PARENT: parent, **properties})
+    def add_folders(self, replicas: Mapping[str, Collection[str]], unreplicated: Collection[str]) -> None:
+        batch = start_batch(self._context, self.org, self.name)
+        parent = self._root_in(batch) if replicas else ROOT
+        for name, stores in replicas.items():
+            batch.add(Action.CREATE_FOLDER, None, _new_folder(escape_name(name), parent, stores))
         for folder in unreplicated:
-            batch.add(Action.SET_FOLDER, folder, {f"{REPLICA_PREFIX}{self.name}": str(Listing.LISTED)})
+            batch.add(Action.SET_FOLDER, folder, replica_entries([self.name], Listing.LISTED))
         submit_batch(self._context, batch, None)
 
-    def _new_properties(self) -> dict[str, str]:
-        """Return the properties that give a new folder a replica at every store, and keep `apply` from pruning it."""
-        listed = {f"{REPLICA_PREFIX}{each}": str(Listing.LISTED) for each in folder_refs.stores_of(self.current(), self.org)}
-        return listed | {OF_REPLICATE: "true"}
+    def remove_replicas(self, stores: Mapping[str, Collection[str]]) -> None:
+        batch = start_batch(self._context, self.org, self.name, [*stores])
+        for folder, removed in stores.items():
+            batch.add(Action.SET_FOLDER, folder, replica_entries(removed, Listing.REMOVED))
+        submit_batch(self._context, batch, None)
 
     def _root_in(self, batch: FolderBatch) -> str:
         """Return the oldest folder that has the schema's path. If there is none, add its creation to a batch."""
@@ -163,7 +170,8 @@ class _LakeSite(LakeAccess):
             if existing := batch.view.live_named(parent, name):
                 parent = self._oldest_first(self.current(), existing)[0]
             else:
-                parent = "@" + batch.add(Action.CREATE_FOLDER, None, {NAME: name, PARENT: parent, **self._new_properties()})
+                everywhere = folder_refs.stores_of(self.current(), self.org)
+                parent = "@" + batch.add(Action.CREATE_FOLDER, None, _new_folder(name, parent, everywhere))
         return parent
 
     def set_erase_within(self, limit: timedelta | None) -> bool:
@@ -180,3 +188,8 @@ class _LakeSite(LakeAccess):
         for folder in folders:
             batch.add(Action.DELETE_FOLDER, folder, {})
         submit_batch(self._context, batch, None)
+
+
+def _new_folder(name: str, parent: str, replicas: Collection[str]) -> dict[str, str]:
+    """Return the properties of a new folder, including the one that keeps `apply` from pruning it."""
+    return {NAME: name, PARENT: parent, **replica_entries(sorted(replicas), Listing.LISTED), OF_REPLICATE: "true"}

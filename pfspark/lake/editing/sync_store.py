@@ -13,6 +13,7 @@ from functools import partial
 import pyarrow as pa
 from pyspark.sql import DataFrame
 
+from pfspark.config.schema_specs import SchemaSpec, name_of_folder, specs_of
 from pfspark.documents.privacy import Privacy
 from pfspark.errors import UsageError
 from pfspark.lake.context import LakeContext
@@ -28,6 +29,7 @@ from pfspark.lake.wrappers.recent_checks import reusing_checks
 from pfspark.model.blocks import Block, BlockList
 from pfspark.model.constants import HIERARCHY, NAME, PARENT, Action
 from pfspark.model.edit_rows import edit_row
+from pfspark.model.paths import unescape_name
 from pfspark.query.folders.related_folders import RelatedFolders
 from pfspark.query.folders.store_view import StoreView
 from pfspark.query.lookup import Lookup
@@ -127,6 +129,10 @@ class LakeAccess:
     def warn_about_lost_posts(self, result: RoundResult) -> None:
         warn_about_lost_posts(self._context, result)
 
+    def declared_schemas(self) -> dict[str, SchemaSpec]:
+        # Each call has just checked the lake for changes, so this needs no query.
+        return specs_of(self._context.directory("organizations", self.runner.last_snapshot()).get((self.org,)))
+
 
 class LakeStore(LakeAccess):
     """Submits the edits of a sync to one store of a lake, as the protocol `sync.store.Store` requires."""
@@ -146,6 +152,13 @@ class LakeStore(LakeAccess):
 
     def is_rolled_back(self) -> bool:
         return self._is_rolled_back()
+
+    def declared_table(self) -> tuple[str, SchemaSpec]:
+        specs = self.declared_schemas()
+        # The user may have named the folder by its ID.
+        view = StoreView(RelatedFolders(self.current(), self.org, self.name).of_folders([self.root]) if specs else {}, self.name)
+        parent, _, name = ((specs and view.path(self.root)) or self.root_path).rpartition("/")
+        return unescape_name(name).lower(), specs.get(name_of_folder(parent), SchemaSpec())
 
     def folder_names(self, folders: Collection[str]) -> dict[str, str]:
         return stable_names(self._context, self.org, folders)

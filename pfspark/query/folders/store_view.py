@@ -296,6 +296,11 @@ def converged_view(lookup: Lookup, org: str, stores: Sequence[str]) -> StoreView
     return StoreView(hierarchy, ALL_STORES)
 
 
+def replica_entries(stores: Iterable[str], listing: Listing) -> dict[str, str]:
+    """Return the properties of an edit that sets the replica list entries of some stores to `listing`."""
+    return {f"{REPLICA_PREFIX}{store}": str(listing) for store in stores}
+
+
 def stores_with_listing(properties: Mapping[str, str], listing: Listing) -> set[str]:
     """Return the stores whose replica list entry is set to `listing` in an edit's properties."""
     return {

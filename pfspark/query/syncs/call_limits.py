@@ -13,6 +13,7 @@ from operator import or_
 
 from pydantic import BaseModel
 
+from pfspark.config.schema_specs import SchemaSpec
 from pfspark.model.constants import MAX_SYNC_DELETIONS
 
 ALL_TABLES = "*"
@@ -58,17 +59,21 @@ class CallLimits(BaseModel, frozen=True):
         exclude: The patterns that any call has excluded.
         started: The tables that replicate although `exclude` matches them, or no pattern of `grants` does.
         keys: The key that a call has last given each table.
+        spec: What the site's file declares, which holds whatever a call says.
     """
 
     grants: dict[str, Grant] = {}
     exclude: list[str] = []
     started: list[str] = []
     keys: dict[str, tuple[str, ...]] = {}
+    spec: SchemaSpec = SchemaSpec()
 
     def covers(self, name: str) -> bool:
         """Return whether a table may replicate. Otherwise it is *local*."""
+        if self.spec.excludes(name):
+            return False
         is_selected = not self.grants or matches_any(name, self.grants)
-        return name in self.started or (is_selected and not matches_any(name, self.exclude))
+        return name in self.started or name in self.spec.tables or (is_selected and not matches_any(name, self.exclude))
 
     def grant_for(self, name: str) -> Grant:
         """Return what the calls that have covered a table were allowed to do or, if there were none, what any call was.
@@ -82,5 +87,5 @@ class CallLimits(BaseModel, frozen=True):
 
     @property
     def are_default(self) -> bool:
-        """Whether they leave nothing out."""
-        return not self.exclude and (not self.grants or self.grants.get(ALL_TABLES) == Grant())
+        """Whether they leave nothing out, and no file has declared anything."""
+        return not (self.exclude or self.spec.revision) and (not self.grants or self.grants.get(ALL_TABLES) == Grant())

@@ -181,9 +181,12 @@ class Call(BaseModel, frozen=True):
         left_out: The IDs of the syncs of those tables that it has not brought up to date.
         ignored: The names that it has skipped because they are not Delta tables.
         unmatched: The patterns that matched no table.
+        noted: The subjects of the warnings that are given only once.
         problems: The problems of the tables that have no health of their own, by the name of the table.
         exclude: The patterns that the last call without `--table` has excluded, or None if an earlier release has made it.
-        local: The tables that the `CallLimits` keep from replicating, and `local_ids` the Delta IDs of those excluded by name.
+        local: The tables that the `CallLimits` or the files keep from replicating.
+        local_ids: The Delta IDs of the tables that are excluded by name, or that the file keeps from some site.
+        unlisted: The tables that the file of some site keeps from this one, whether or not it has them.
         included: The patterns that calls with `--table` have replicated all the same, each with the time of a recent one.
     """
 
@@ -193,10 +196,12 @@ class Call(BaseModel, frozen=True):
     left_out: list[str] = []
     ignored: list[str] = []
     unmatched: list[str] = []
+    noted: list[str] = []
     problems: dict[str, str] = {}
     exclude: list[str] | None = None
     local: list[str] = []
     local_ids: dict[str, str] = {}
+    unlisted: list[str] = []
     included: dict[str, datetime] = {}
 
 

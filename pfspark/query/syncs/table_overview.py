@@ -6,6 +6,7 @@ import os
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Sequence
 
+from pfspark.config.schema_specs import TableSpec
 from pfspark.errors import UsageError
 from pfspark.model.command_lines import run
 from pfspark.model.constants import MIN_TIME
@@ -42,10 +43,12 @@ def records(snapshot: Snapshot, state: ReplicationState, org: str) -> list[JsonR
         name = name_of(health) if names[name_of(health)] == 1 else plain_name(health.target)
         facts = {each: status.get(each) for each in _FACTS} | {"key": health.table.key}
         facts["limits"] = grant_of(health, by_id.get(health.parent or "")).options
+        facts |= _declared(by_id.get(health.parent or ""), _last_part(plain_name(health.target)))
         found.append(_record(health, name, [*own, *status["problems"], *of_schema]) | facts)
     local = {(each.id, name) for each in syncs if each.call for name in each.call.local}
     for schema_id, name in unpassed.keys() | local:
         record = _record(by_id[schema_id], _name_in(by_id[schema_id], name), unpassed[schema_id, name])
+        record |= _declared(by_id[schema_id], name)
         found.append(record | {"limits": [LOCAL]} if (schema_id, name) in local else record)
     return sorted(found, key=lambda each: (each["table"], each["store"]))
 
@@ -86,7 +89,13 @@ def find(snapshot: Snapshot, syncs: Sequence[Health], table: str) -> Health:
 def _record(health: Health, name: str, problems: list[JsonRecord]) -> JsonRecord:
     """Return the record of a table about which nothing is known but its problems."""
     named = {"kind": "table_status", "org": health.org, "store": health.store, "table": name}
-    return named | dict.fromkeys(("key", *_FACTS)) | {"limits": [], "problems": problems}
+    return named | dict.fromkeys(("key", *_FACTS)) | {"limits": [], "local_columns": [], "problems": problems}
+
+
+def _declared(schema: Health | None, table: str) -> JsonRecord:
+    """Return the sites and the writers of a table, as the file had declared them at the last call for its schema."""
+    spec = schema.limits.spec.of(table) if schema and schema.limits else TableSpec()
+    return spec.model_dump(mode="json", include={"sites", "writers"})
 
 
 def _without_a_pass(schema: Health, status: JsonRecord) -> Iterator[tuple[str, JsonRecord]]:

@@ -5,6 +5,8 @@
 | `schema_sync` | The lock, the rounds and the watch around the calls |
 | `call` | One call, from its `request` to its `call_result` |
 | `permissions`, `stored_limits` | What a call may do with each table, given the earlier calls |
+| `declarations` | What the files of the sites declare: `site_files` combines them, and `replica_lists` carries that out |
+| `departures` | The end of a table's replication at a site that may no longer have it |
 | `disguised_tables` | Which new tables the user has meant to exclude |
 | `matching` | Which tables have which folders |
 | `member` | One table within a call: its recorded pass and its result |
@@ -20,5 +22,5 @@
 
 A *call* synchronizes each table of the schema once with the lake. The docstring of `pfspark.sync.table` defines the other shared
 terms. The *limits* are what a site's earlier calls have allowed, which holds for a call that omits its options. A table is
-*local* if the limits keep it from replicating.
+*local* if the limits keep it from replicating. It is *unlisted* if the file of some site keeps it from this one.
 """

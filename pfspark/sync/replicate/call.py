@@ -28,7 +28,8 @@ from pfspark.sync.control.options import Reports
 from pfspark.sync.replicate import claims, discovery, stored_limits
 from pfspark.sync.replicate.call_result import CallResult
 from pfspark.sync.replicate.catch_up import UNKNOWN_TABLES, CatchUp
-from pfspark.sync.replicate.disguised_tables import ids_of_excluded
+from pfspark.sync.replicate.declarations import obey_files
+from pfspark.sync.replicate.disguised_tables import delta_ids, is_guarded
 from pfspark.sync.replicate.exclusions import after_limited_call, after_whole_call
 from pfspark.sync.replicate.matching import find_members
 from pfspark.sync.replicate.member import GROUP, THREADS, Member, Outcome, Shared, make_pass, observe_all, verify_table
@@ -64,12 +65,13 @@ def make_call(request: SchemaRequest, recorder: HealthRecorder, renew: Renew, re
         )
         permissions = stored_limits.find_permissions(request, shared, predecessors, folders, listed or ())
         request = replace(request, permissions=permissions)
+        request, folders = obey_files(request, shared, folders, listed or (), result)
         if not options.verify:  # the limits must hold even if the call is killed
             recorder.update(limits=permissions.limits)
         names = {name.lower() for name in (*(listed or ()), *folders.by_table) if request.schema.can_have(name)}
         result.omissions = _describe_omissions(request, names)
         catch_up = CatchUp(shared, folders.by_table, may_wait=options.wait)
-        members = find_members(request, listed, folders.by_table, shared, catch_up, pool, result)
+        members = find_members(request, listed, folders, shared, catch_up, pool, result)
         catch_up.check(request.selects)
         has_tables = bool(members or result.by_table)
         # Reserve the folder for this schema by recording a placeholder call. It is dated an hour back, so that it is replaced.
@@ -81,7 +83,7 @@ def make_call(request: SchemaRequest, recorder: HealthRecorder, renew: Renew, re
             reports.progress(done, len(members))
         _report_waits(request, catch_up, result, has_tables=has_tables)
         if not (options.verify or options.dry_run):
-            request = replace(request, permissions=permissions.without(result.declined))
+            request = replace(request, permissions=request.permissions.without(result.declined))
             limits = request.permissions.limits
             recorder.update(limits=limits)
             result.has_edits |= stored_limits.store_in_folder(request, limits, folders)
@@ -93,8 +95,12 @@ def make_call(request: SchemaRequest, recorder: HealthRecorder, renew: Renew, re
         record_verifications(site, {**result.verified, **_verification_of_schema(request, recorder.health, result)}, began)
     elif not (options.verify or options.is_repair or options.dry_run):
         left_out = _left_out(members, shared, result)
-        local = sorted(name for name in names if not limits.covers(name))
-        call = Call(at=datetime.now(UTC), round=snapshot.row.round if options.receives else 0, left_out=left_out, local=local)
+        unlisted, present = sorted(request.permissions.unlisted), {*map(str.lower, listed or ())}
+        local = sorted(name for name in names if not limits.covers(name) or (name in unlisted and name in present))
+        last_round = snapshot.row.round if options.receives else 0
+        call = Call(
+            at=datetime.now(UTC), round=last_round, left_out=left_out, local=local, unlisted=unlisted, noted=sorted(result.notes)
+        )
         sweeps, has_swept = sweep_after_call(request, shared, folders, recorder.health.sweeps)
         _give_sign_of_life(request, recorder, call, result, sweeps, catch_up.awaited, listed or ())
         result.add_sweeps(sweeps, has_edits=has_swept)
@@ -179,7 +185,9 @@ def _follow_moves(
 
 
 def _warn_once(request: SchemaRequest, result: CallResult, last: Call | None) -> None:
-    """Warn about skipped names and about exclusions that match nothing, unless the `last` recorded call had them too."""
+    """Warn about skipped names, unmatched exclusions and the notes, unless the `last` recorded call had them too."""
+    for subject in sorted(result.notes.keys() - (last.noted if last else ())):
+        logger.warning("%s", result.notes[subject])
     for name in sorted(result.ignored.keys() - (last.ignored if last else ())):
         logger.warning("Skipping %s. %s %s", request.schema.show(name), result.ignored[name], request.see_tables)
     for pattern in sorted(result.unmatched.keys() - (last.unmatched if last else ())):
@@ -223,7 +231,8 @@ def _give_sign_of_life(
     # `ignored` are the skipped names, and `unmatched` the exclusions that match nothing. `SIGN_OF_LIFE` is one hour.
     ignored = {*result.ignored, *(each for each in last.ignored if not request.selects(each.lower()))}
     # Keep the earlier problems of unselected tables. That of a name which cannot be a table here ends when a call excludes it.
-    problems = {name: each for name, each in last.problems.items() if not (request.selects(name) or name == UNKNOWN_TABLES)}
+    examined = {UNKNOWN_TABLES, *last.unlisted, *call.unlisted}
+    problems = {name: each for name, each in last.problems.items() if not (request.selects(name) or name in examined)}
     problems = {name: each for name, each in problems.items() if choices.tables or request.schema.can_have(name)}
     problems |= {name: storable(each) for name, each in result.problems.items()}
     unmatched = {*result.unmatched, *(last.unmatched if choices.tables or not choices.exclude else ())}
@@ -234,9 +243,11 @@ def _give_sign_of_life(
     )
     call = call.model_copy(update=changes | exclusions)
     is_same = is_recent and problems == last.problems and sweeps == recorder.health.sweeps
-    is_same &= last.model_copy(update=exclusions) == last and call.local == last.local
-    if not is_same:
-        local = {name.lower(): name for name in listed if name.lower() in call.local}
+    is_same &= last.model_copy(update=exclusions) == last
+    is_same &= (call.local, call.unlisted, call.noted) == (last.local, last.unlisted, last.noted)
+    guarded = {name.lower(): name for name in listed if is_guarded(request, name.lower())}
+    if not (is_same and guarded.keys() - result.ignored.keys() - problems.keys() <= {*last.local_ids, *call.local}):
         # The ID of a table that is gone is kept, because it may have been moved out of the schema for a while.
-        call = call.model_copy(update={"local_ids": last.local_ids | ids_of_excluded(request, local)})
+        call = call.model_copy(update={"local_ids": last.local_ids | delta_ids(request, guarded)})
+        is_same = False
     recorder.record_pass(len(problems), problems, call=last if is_same else call, sweeps=sweeps, awaited=awaited)

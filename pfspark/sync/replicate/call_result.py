@@ -19,6 +19,7 @@ class CallResult:
         by_table: The result of each table by its lower-case name.
         ignored: Why each of the other names in the schema is not replicated.
         unmatched: The warning about each pattern of `exclude` that matches no name.
+        notes: The warnings that only one call gives, each by a subject that stays the same while it applies.
         problems: The problems of the tables that have no health of their own.
         verified: The outcome of each verification by the ID of the table's sync.
         declined: The tables that must stay local from now on: a first pass was rejected, or an excluded table was renamed.
@@ -29,6 +30,7 @@ class CallResult:
     by_table: dict[str, TableResult] = field(default_factory=dict)
     ignored: dict[str, str] = field(default_factory=dict)
     unmatched: dict[str, str] = field(default_factory=dict)
+    notes: dict[str, str] = field(default_factory=dict)
     problems: dict[str, str] = field(default_factory=dict)
     verified: dict[str, Verification | PfsparkError] = field(default_factory=dict)
     declined: list[str] = field(default_factory=list)

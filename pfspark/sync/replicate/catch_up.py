@@ -60,6 +60,11 @@ class CatchUp:
         wait = self._hierarchy
         return None if wait and wait.lag is Lag.UNHEARD and self._site.may_be_first() else wait
 
+    @property
+    def lacks_folder_edits(self) -> bool:
+        """Whether the site knows of changes to the hierarchy that have yet to arrive."""
+        return self._hierarchy is not None and self._hierarchy.lag is Lag.BACKFILLING
+
     def for_unknown_tables(self, *, has_tables: bool) -> Wait | None:
         """Return the wait that must end before a new site knows all tables, or None if no more tables are expected.
 

@@ -1,4 +1,4 @@
-"""Find the new tables that the user has meant to exclude, although no pattern matches their names. Sending cannot be undone."""
+"""Find the new tables that the user has meant to exclude or restrict, although no name matches. Sending cannot be undone."""
 
 from __future__ import annotations
 
@@ -30,19 +30,26 @@ def misspelled_exclusions(patterns: Iterable[str], new: Collection[str], known: 
     return {name: pattern for pattern, part in meant for name in get_close_matches(part, new, 1, SIMILARITY)}
 
 
-def ids_of_excluded(request: SchemaRequest, local: Mapping[str, str]) -> dict[str, str]:
-    """Return the Delta ID of each table that is excluded by its exact name, so that it is still recognized after a rename.
+def is_guarded(request: SchemaRequest, name: str) -> bool:
+    """Return whether a table is kept from some site by its exact name, so that it must not replicate under another.
 
-    `local` maps the lower-case names of the local tables to their spelling. Tables that only a wildcard such as `tmp_*` excludes
-    are left out, because they are meant to replicate once they are renamed.
+    Tables that only a wildcard such as `tmp_*` excludes are not, because they are meant to replicate once they are renamed.
     """
+    limits = request.permissions.limits
+    own = limits.spec.tables.get(name)
+    is_excluded = glob.escape(name) in (*limits.exclude, *(limits.spec.exclude or ())) and not limits.covers(name)
+    return is_excluded or bool(own and (own.sites or own.columns))
+
+
+def delta_ids(request: SchemaRequest, local: Mapping[str, str]) -> dict[str, str]:
+    """Return the Delta ID of some tables, by which they are recognized after a rename. `local` maps them to their spelling."""
     ids: dict[str, str] = {}
-    for name in (each for each in local if glob.escape(each) in request.permissions.limits.exclude):
+    for name in local:
         try:
             with reporting_failures(f"Table {request.schema.show(name)} cannot be read"):
                 table = TableView.find(request.site.tables.spark, request.schema.table(local[name]))
         except PfsparkError as error:  # that may be why it is excluded
-            logger.info("The excluded table %s is known only by its name: %s", name, error)
+            logger.info("Table %s is known only by its name: %s", name, error)
         else:
             ids |= {name: table.detail.id} if table else {}
     return ids

@@ -15,6 +15,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterator
 from datetime import datetime, timedelta
+from functools import partial
 
 from pfspark.errors import RefusedError
 from pfspark.maintenance.evidence import Evidence
@@ -65,18 +66,26 @@ def default_limit(history: timedelta) -> timedelta:
     return max(DEFAULT_LIMIT, 2 * min(history, table_creation.MAX_HISTORY))
 
 
-def history_problem(limit: timedelta, history: timedelta, commands: Commands) -> str | None:
-    """Return a clause and a remedy if a lake's history does not allow a limit, and otherwise None."""
+def history_problem(limit: timedelta, history: timedelta, lake: str, set_limit: Callable[[str], str]) -> str | None:
+    """Return a clause and a remedy if a lake's history does not allow a limit, and otherwise None.
+
+    `set_limit` returns the instruction that sets the limit to a given duration.
+    """
     if limit < MIN_LIMIT:
         shortest = show_duration(MIN_LIMIT)
         cause = f"deleted rows cannot be erased within {show_duration(limit)}, because that takes at least {shortest}"
-        return f"{cause}. To allow that time, {commands.repeat('--erase-within', shortest)}"
+        return f"{cause}. To allow that time, {set_limit(shortest)}"
     if history <= longest_history(limit):
         return None
     kept = "for ever" if history > table_creation.MAX_HISTORY else f"for {show_duration(history)}"
     cause = f"deleted rows cannot be erased within {show_duration(limit)}, because this lake keeps its history {kept}"
-    shorten = commands.of_lake("maintain", "--history", show_duration(longest_history(limit) // DAY * DAY))
+    shorten = run("maintain", "--history", show_duration(longest_history(limit) // DAY * DAY), "--lake", lake)
     return f"{cause}. To shorten that, which also limits time travel, {shorten}"
+
+
+def call_problem(limit: timedelta, history: timedelta, commands: Commands) -> str | None:
+    """Return the `history_problem` for a call of `replicate`."""
+    return history_problem(limit, history, commands.lake, partial(commands.repeat, "--erase-within"))
 
 
 def store_limit(site: Site, limit: timedelta | None, commands: Commands, *, dry_run: bool) -> bool:
@@ -85,7 +94,7 @@ def store_limit(site: Site, limit: timedelta | None, commands: Commands, *, dry_
     Raises:
         RefusedError: If this lake's history does not allow the limit.
     """
-    if limit and (problem := history_problem(limit, table_creation.retained_history(site.tables), commands)):
+    if limit and (problem := call_problem(limit, table_creation.retained_history(site.tables), commands)):
         raise RefusedError(f"Nothing was changed: {problem}.")
     return not dry_run and site.set_erase_within(limit)
 

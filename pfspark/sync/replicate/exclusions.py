@@ -17,7 +17,7 @@ INCLUSION_RENEWAL = timedelta(hours=12)
 def is_excluded(schema: Health, name: str) -> bool:
     """Return whether the table with a lower-case name is local to a site, or whether its present calls exclude it."""
     call, limits = schema.call, schema.limits
-    if limits and not limits.covers(name):
+    if (limits and not limits.covers(name)) or (call and name in call.unlisted):
         return True
     return call is not None and matches_any(name, call.exclude or ()) and not matches_any(name, call.included)
 

@@ -15,12 +15,14 @@ from pfspark.query.syncs.sync_health import Call
 from pfspark.sync.replicate import discovery
 from pfspark.sync.replicate.call_result import CallResult
 from pfspark.sync.replicate.catch_up import CatchUp
-from pfspark.sync.replicate.disguised_tables import misspelled_exclusions
+from pfspark.sync.replicate.disguised_tables import is_guarded, misspelled_exclusions
 from pfspark.sync.replicate.member import Member, Shared
 from pfspark.sync.replicate.missing_schema import may_have_existed
+from pfspark.sync.replicate.permissions import describe_writers
+from pfspark.sync.replicate.replica_lists import publish_declaration, read_files, report_older_sites
 from pfspark.sync.replicate.request import SchemaRequest
 from pfspark.sync.replicate.results import table_result
-from pfspark.sync.store import TableFolder
+from pfspark.sync.store import SchemaFolders, TableFolder
 from pfspark.sync.table.delta.names import NotDeltaError
 from pfspark.sync.table.delta.view import TableView
 from pfspark.sync.table.remedies import completing_errors
@@ -34,7 +36,7 @@ MISSPELLING_SIMILARITY = 0.75
 
 
 def find_members(
-    request: SchemaRequest, listed: Sequence[str] | None, folders: Mapping[str, TableFolder], shared: Shared,
+    request: SchemaRequest, listed: Sequence[str] | None, all_folders: SchemaFolders, shared: Shared,
     catch_up: CatchUp, pool: ThreadPoolExecutor, result: CallResult,
 ) -> list[Member]:  # fmt: skip
     """Return the selected tables that are ready for a pass, after giving them any folder that they lack.
@@ -44,8 +46,8 @@ def find_members(
     only be unmounted.
     """
     site, schema, options = request.site, request.schema, request.options
-    names, last = {name.lower() for name in (*(listed or ()), *folders)}, shared.parent.call
-    result.unmatched, folders = _unmatched_exclusions(request, names), _selected(request, folders)
+    names, last = {name.lower() for name in (*(listed or ()), *all_folders.by_table)}, shared.parent.call
+    result.unmatched, folders = _unmatched_exclusions(request, names), _selected(request, all_folders.by_table)
     if listed is None and not (options.refill or options.reset) and may_have_existed(shared):
         for name in folders:
             refill = request.commands_for(name).repeat("--refill")
@@ -60,12 +62,10 @@ def find_members(
         discovery.create_schema(site.tables.spark, schema)
     without_folder = [name for name in local if name not in folders and request.permissions.of(name).options.sends]
     without_folder = _without_misspelled(request, without_folder, names, last, result)
-    excluded_ids = (
-        {id: name for name, id in last.local_ids.items() if not request.permissions.limits.covers(name)} if last else {}
-    )
-    row_counts = pool.map(lambda name: _examine(request, local[name], excluded_ids, result), without_folder)
+    guarded_ids = {id: name for name, id in last.local_ids.items() if is_guarded(request, name)} if last else {}
+    row_counts = pool.map(lambda name: _examine(request, local[name], guarded_ids, result), without_folder)
     new = {name: rows for name, rows in zip(without_folder, row_counts, strict=True) if rows is not None}
-    if _add_folders(request, new, folders, shared, catch_up, result):
+    if _add_folders(request, new, all_folders, shared, catch_up, result):
         folders, result.has_edits = _selected(request, site.read_folders().by_table), True
     # A directory that was dropped keeps the letter case under which it has records.
     earlier = {name.lower(): name for name in (schema.name_in(each.target) for each in shared.of_tables)}
@@ -78,7 +78,7 @@ def _selected(request: SchemaRequest, folders: Mapping[str, TableFolder]) -> dic
 
 
 def _add_folders(
-    request: SchemaRequest, new: Mapping[str, int], folders: Mapping[str, TableFolder], shared: Shared, catch_up: CatchUp,
+    request: SchemaRequest, new: Mapping[str, int], folders: SchemaFolders, shared: Shared, catch_up: CatchUp,
     result: CallResult,
 ) -> bool:  # fmt: skip
     """Give each `new` table a folder, and this site a replica of each folder that it lacks. Return whether any was added.
@@ -87,7 +87,7 @@ def _add_folders(
     has the row counts for a dry run.
     """
     options = request.options
-    unreplicated = {name: each.store.root for name, each in folders.items() if each.folder is None}
+    unreplicated = {name: each.store.root for name, each in _selected(request, folders.by_table).items() if each.folder is None}
     if options.verify or options.refill:
         for name in (*new, *unreplicated):
             remedy = request.commands_for(name).after_usual_call()
@@ -99,9 +99,18 @@ def _add_folders(
             cause = f"it waits until this site has caught up with {wait.sites}, which may have a table of that name"
             result.add_problem(name, request.problem(name, cause, catch_up.remedy(wait, request.commands_for(name))))
     elif new or unreplicated:
-        shared.renew()
-        request.site.add_folders([*new], [*unreplicated.values()])
-        return True
+        files = read_files(request, folders)
+        refused = report_older_sites(request, files, new, result)
+        replicas = {name: files.first_replicas(name) for name in new if name not in refused}
+        # The missing part of the hierarchy may have the declaration that leaves this site out.
+        joined = [] if catch_up.lacks_folder_edits else [*unreplicated.values()]
+        if replicas or joined:
+            shared.renew()
+            if request.spec.revision and not folders.exists:
+                request.site.create_folder()
+                publish_declaration(request, request.site.read_folders())
+            request.site.add_folders(replicas, joined)
+            return True
     return False
 
 
@@ -152,7 +161,7 @@ def _unmatched_exclusions(request: SchemaRequest, names: Iterable[str]) -> dict[
 def _without_misspelled(
     request: SchemaRequest, new: Sequence[str], names: Collection[str], last: Call | None, result: CallResult
 ) -> list[str]:
-    """Return the `new` tables, except those whose name an exclusion seems to misspell.
+    """Return the `new` tables, except those whose name an exclusion or the file seems to misspell.
 
     Each of the latter gets a problem in `result` instead of being sent, until a call names it with --table or excludes it.
     """
@@ -163,15 +172,21 @@ def _without_misspelled(
         start, exclude = request.commands_for(name).repeat(), request.commands.repeat("--exclude", glob.escape(name))
         cause = f"it was not sent, because the excluded name {pattern} resembles it, and matches no table"
         result.add_problem(name, request.problem(name, cause, f"To replicate it, {start}. To exclude it, {exclude}"))
-    return [name for name in new if name not in misspelled]
+    restricted = (glob.escape(name) for name, each in request.spec.tables.items() if each.is_restricted)
+    in_file = misspelled_exclusions([*(request.spec.exclude or ()), *restricted], unnamed, names)
+    for name, pattern in in_file.items():
+        cause = f"it was not sent, because the name {pattern} in the organization's file resembles it, and matches no table"
+        remedy = f"Correct the file, and apply it with --prune. If it is right, {request.commands_for(name).repeat()}"
+        result.add_problem(name, request.problem(name, cause, remedy))
+    return [name for name in new if name not in (*misspelled, *in_file)]
 
 
-def _examine(request: SchemaRequest, name: str, excluded: Mapping[str, str], result: CallResult) -> int | None:
+def _examine(request: SchemaRequest, name: str, guarded: Mapping[str, str], result: CallResult) -> int | None:
     """Check whether a name in the schema that has no folder yet is a Delta table that can be replicated.
 
     If so, return its row count in a dry run, and 0 otherwise. If not, or if it cannot be read, note the reason in `result` and
-    return None. `excluded` maps the Delta IDs of excluded tables to their former names. Such a table stays local after a rename,
-    unless the call names it.
+    return None. `guarded` maps the Delta IDs of excluded or restricted tables to their former names. Such a table stays local
+    after a rename, unless the call names it.
     """
     shown = request.schema.show(name)
     try:
@@ -179,10 +194,10 @@ def _examine(request: SchemaRequest, name: str, excluded: Mapping[str, str], res
             try:
                 if (table := TableView.find(request.site.tables.spark, request.schema.table(name))) is None:
                     result.ignored[name] = "It is not a Delta table."
-                elif table.detail.id in excluded and not request.permissions.names_exactly(name.lower()):
-                    result.ignored[name] = (
-                        f"It is the excluded table {excluded[table.detail.id]}. To start it, name it with --table."
-                    )
+                elif table.detail.id in guarded and not request.permissions.names_exactly(name.lower()):
+                    former = guarded[table.detail.id]
+                    kind = "restricted" if request.permissions.limits.covers(former) else "excluded"
+                    result.ignored[name] = f"It is the {kind} table {former}. To start it, name it with --table."
                     result.declined.append(name.lower())
                 else:
                     return table.count_rows() if request.options.dry_run else 0
@@ -208,9 +223,16 @@ def _members(
             result.add_problem(name, request.problem(name, "another site has it, but its name is reserved here", remedy))
             continue
         permission = request.permissions.of(name)
+        if permission.is_barred:
+            remedy = f"To receive its changes, {request.commands_for(name).with_direction('both').repeat()}"
+            result.add_problem(
+                name, request.problem(name, f"this call only sends, but {describe_writers(permission.spec)}", remedy)
+            )
+            continue
+        table = request.schema.table(local.get(name, name)).with_columns(permission.spec.columns)
         of_table = Request(
-            each.store, request.schema.table(local.get(name, name)), permission.key, permission.options, permission.usual,
-            request.commands_for(name), is_full=request.options.verify, is_policy_exempt=request.is_policy_exempt,
-            is_keyless=permission.is_keyless, inherits_access=True,
+            each.store, table, permission.key, permission.options, permission.usual, request.commands_for(name),
+            is_full=request.options.verify, is_policy_exempt=request.is_policy_exempt, is_keyless=permission.is_keyless,
+            inherits_access=True, is_writer=permission.is_writer, has_one_writer=permission.spec.has_one_writer,
         )  # fmt: skip
         yield Member(name, of_table, each.folder, each.creator, each.superseded_of(request.site.name))

@@ -6,6 +6,8 @@ from dataclasses import dataclass, replace
 from datetime import timedelta
 from typing import Literal
 
+from pfspark.config.schema_specs import SchemaSpec, name_of_folder
+from pfspark.errors import RefusedError
 from pfspark.sync.control.options import Options
 from pfspark.sync.replicate import erasure
 from pfspark.sync.replicate.discovery import Schema
@@ -36,11 +38,31 @@ class SchemaRequest:
         """The options that the user has given."""
         return self.permissions.choices
 
+    @property
+    def spec(self) -> SchemaSpec:
+        """What this site's file declares about the schema."""
+        return self.permissions.limits.spec
+
+    @property
+    def declared_name(self) -> str:
+        """The name under which a file declares the schema."""
+        return name_of_folder(self.site.root_path)
+
     def store_erasure_limit(self) -> bool:
-        """Store `erase_within` for all sites, if the call has it. Return whether that has submitted an edit."""
+        """Store `erase_within` for all sites, if the call has it. Return whether that has submitted an edit.
+
+        Raises:
+            RefusedError: If it is longer than the site's file declares, or than this lake's history allows.
+        """
         if self.erase_within is None:
             return False
         limit = None if self.erase_within is False else self.erase_within
+        spec = self.site.declared_schemas().get(self.declared_name, SchemaSpec())
+        if spec.erasure_limit and (limit is None or limit > spec.erasure_limit):
+            raise RefusedError(
+                f"Nothing was changed: the organization's file declares that deleted rows are erased within {spec.erase_within}, "
+                f"and a call can only shorten that. Change the file. To print it, {self.commands.of_lake('show')}."
+            )
         return erasure.store_limit(self.site, limit, self.commands, dry_run=self.options.dry_run)
 
     def commands_for(self, name: str) -> Commands:

@@ -8,13 +8,15 @@ from __future__ import annotations
 
 import glob
 import logging
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from dataclasses import replace
 from datetime import datetime
 from itertools import product
 from typing import NamedTuple
 
 from pydantic import ValidationError
 
+from pfspark.config.schema_specs import SchemaSpec
 from pfspark.errors import PfsparkError, RefusedError
 from pfspark.query.syncs.call_limits import ALL_TABLES, CallLimits, Grant, matches_any
 from pfspark.query.syncs.sync_health import Call, Health
@@ -57,16 +59,32 @@ def find_permissions(
     ordered = sorted(of_tables, key=lambda each: bool(each.table and each.table.passed_at))
     tables = {request.schema.name_in(each.target).lower(): each for each in ordered}
     replicated = {name for name, each in tables.items() if each.table and each.table.passed_at}
-    in_folders = [*map(_parsed, folders.limits)]
+    in_folders = [*map(_parsed, folders.limits.get(request.site.name, ()))]
     recorded = [each.limits or _derived(request, each.call, tables, listed) for each in schemas if each.limits or each.call]
     # The first limits supply the grants. A site without tables may have rejoined, and made calls before the folder's limits
     # arrived. Those calls must not widen them, so the folder's limits then come first.
     found = [*recorded, *in_folders] if tables else [*in_folders, *recorded]
     if not (tables or in_folders):
         found += _of_other_folders(request, shared, is_new=not recorded)
-    limits = after_call(_merged(found), request.permissions.choices, replicated)
+    # A lake that was restored has an outdated declaration, but gets the later one back with the folder.
+    spec = _latest(
+        [request.site.declared_schemas().get(request.declared_name, SchemaSpec()), *(each.spec for each in in_folders)]
+    )
+    limits = after_call(_merged(found).model_copy(update={"spec": spec}), request.permissions.choices, replicated)
     failed = {name for name, each in tables.items() if any(one.error for one in each.passes.values())}
-    return Permissions(request.permissions.choices, request.options, limits, keyed=replicated | failed)
+    return replace(request.permissions, limits=limits, keyed=replicated | failed)
+
+
+def _latest(specs: Iterable[SchemaSpec]) -> SchemaSpec:
+    return max(specs, key=lambda each: each.revision, default=SchemaSpec())
+
+
+def of_all_sites(folders: SchemaFolders) -> dict[str, CallLimits]:
+    """Return the limits that each store in service has stored in the schema's folder, or the defaults if it has stored none."""
+    parsed = {store: [*map(_parsed, texts)] for store, texts in folders.limits.items()}
+    return {
+        store: _merged(found).model_copy(update={"spec": _latest(each.spec for each in found)}) for store, found in parsed.items()
+    }
 
 
 def _of_other_folders(request: SchemaRequest, shared: Shared, *, is_new: bool) -> list[CallLimits]:
@@ -94,10 +112,12 @@ def store_in_folder(request: SchemaRequest, limits: CallLimits, folders: SchemaF
     """
     site = request.site
     stored = _InFolder(
-        grants=limits.grants, exclude=limits.exclude, started=limits.started, schema_id=digest(request.schema.target)
-    )
+        grants=limits.grants, exclude=limits.exclude, started=limits.started, spec=limits.spec,
+        schema_id=digest(request.schema.target),
+    )  # fmt: skip
     text, is_usual_folder = stored.model_dump_json(exclude_defaults=True), site.root_path == request.schema.default_folder
-    if {*folders.limits} == {text} or (limits.are_default and is_usual_folder and not folders.limits):
+    earlier = {*folders.limits.get(site.name, ())}
+    if earlier == {text} or (limits.are_default and is_usual_folder and not earlier):
         return False
     # An edit of a lake that was rolled back would reuse a change number.
     return not site.runner.is_rolled_back(site.org) and site.set_limits(text)
@@ -107,7 +127,9 @@ def _parsed(text: str) -> _InFolder:
     try:
         return _InFolder.model_validate_json(text)
     except ValidationError as error:
-        raise RefusedError("The limits of this site's earlier calls cannot be read. Upgrade pfspark at this site.") from error
+        raise RefusedError(
+            "The limits that a site has stored with the schema cannot be read. Upgrade pfspark at this site."
+        ) from error
 
 
 def _merged(found: Sequence[CallLimits]) -> CallLimits:

@@ -192,7 +192,7 @@ class Sweeper:
         limit = declared or erasure.default_limit(history)
         for name, each in tables.items():
             shown, commands = self.sync.describe(name)
-            of_lake = declared and erasure.history_problem(declared, history, commands)
+            of_lake = declared and erasure.call_problem(declared, history, commands)
             if notice := of_lake or erasure.delay_problem(self.site, each, limit, now, commands, proved):
                 yield name, as_problem(shown, notice)
 

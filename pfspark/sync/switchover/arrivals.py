@@ -46,10 +46,17 @@ class Arrival:
         else:
             self._report = view.report(self.site, self.table.health)
             obstacle = self._obstacle(self._report)
+        if not self.table.report.spec.lists(self.site):
+            obstacle = f"The organization's file does not list site {self.site} for it. Name the other tables or sites."
         causes = [each for each in (self.table.unsent(), obstacle) if each]
         if self._report and self.table.goals and not causes:
             causes = [*filter(None, [self._unapplied(self._report)])]
         self.missing = " ".join(causes) or None
+
+    @property
+    def is_unwanted(self) -> bool:
+        """Whether the site is not meant to have the table, according to this site's file or to the other site's last call."""
+        return not self.table.report.spec.lists(self.site) or bool(self._report and self._report.is_excluded)
 
     def _obstacle(self, report: Report) -> str | None:
         """Return why the site's table cannot count, whatever its cursors are, or None."""

@@ -105,6 +105,7 @@ class AwaitedTable:
     def _open(self) -> TableView | None:
         target, state = self.health.target, self.report.confirmed
         name = TableName(self.name, target, locations.resolve_table(self._spark, target)[1])
+        name = name.with_columns(self.report.spec.columns)
         try:
             return TableView.find(self._spark, name, state.table.known_table if state else None)
         except NotDeltaError:  # a view or a table of another format has no commits

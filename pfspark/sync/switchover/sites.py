@@ -9,6 +9,7 @@ from functools import partial
 
 from pydantic import ValidationError
 
+from pfspark.config.schema_specs import TableSpec
 from pfspark.errors import LakeError
 from pfspark.model.constants import MIN_TIME
 from pfspark.model.output_schemas import JsonRecord
@@ -35,6 +36,7 @@ class Report:
         health: That of its sync, if it has one.
         states: The `Records.unsettled_states`. The table has one of them.
         problems: Its problems as in `sync_status` records, including those of its schema that affect it.
+        spec: What the site's file has declared about it at its last call.
         is_older_release: Whether the site runs a release that does not record its exclusions.
     """
 
@@ -42,6 +44,7 @@ class Report:
     states: Sequence[State]
     problems: Sequence[JsonRecord]
     is_excluded: bool
+    spec: TableSpec
     is_older_release: bool
 
     @property
@@ -96,6 +99,7 @@ class LakeView:
             self._records[facts.pair].unsettled_states if facts else (),
             [*(self._problems(health) if health else ()), *(self._inherited_problems(schema, name) if schema else ())],
             is_excluded=schema is not None and is_excluded(schema, name),
+            spec=schema.limits.spec.of(name) if schema and schema.limits else TableSpec(),
             is_older_release=call.exclude is None if call else bool(facts and not facts.can_be_awaited),
         )
 

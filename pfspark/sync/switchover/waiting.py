@@ -27,9 +27,12 @@ MIN_PAUSE_S = 1.0
 
 
 def wait_for_tables(
-    sites: Sites, names: Sequence[str], at_most: timedelta, progress: Callable[[int, int], object]
+    sites: Sites, names: Sequence[str], at_most: timedelta, progress: Callable[[int, int], object], *, needs_all_sites: bool
 ) -> list[JsonRecord]:
-    """Carry out `Lake.wait_for_tables`, which describes the result and the errors."""
+    """Carry out `Lake.wait_for_tables`, which describes the result and the errors.
+
+    With `needs_all_sites`, a site that does not replicate a table fails the wait too.
+    """
     deadline = time.monotonic() + at_most.total_seconds()
     if not (arrivals := _start(sites, names)):
         see_tables = run("tables", "--lake", sites.tables.where)
@@ -37,13 +40,15 @@ def wait_for_tables(
     while True:
         began = time.monotonic()
         arrivals = _update(sites, arrivals)
-        ended, done = time.monotonic(), sum(each.missing is None for each in arrivals)
-        progress(done, len(arrivals))
-        if done == len(arrivals) or ended >= deadline:
+        awaited = arrivals if needs_all_sites else _at_replicating_sites(arrivals)
+        ended, done = time.monotonic(), sum(each.missing is None for each in awaited)
+        progress(done, len(awaited))
+        if done == len(awaited) or ended >= deadline:
             break
         # Readings take at most half of the time, so that they leave a shared cluster to the calls.
         time.sleep(max(0, min(max(MIN_PAUSE_S, sites.poll_interval_s, ended - began), deadline - time.monotonic())))
-    records = [each.record() for each in arrivals]
+    _name_skipped_sites([each for each in arrivals if each not in awaited])
+    records = [each.record() for each in awaited]
     if incomplete := {each["table"] for each in records if not each["arrived"]}:
         summary = f"Waited {show_duration(at_most)}, but other sites may lack changes of {counted(len(incomplete), 'table')}."
         raise NotArrivedError("\n".join([summary, *describe_missing(records)]), records)
@@ -55,6 +60,18 @@ def wait_for_tables(
     return records
 
 
+def _at_replicating_sites(arrivals: Sequence[Arrival]) -> list[Arrival]:
+    """Leave out the sites that are not meant to have a table, unless no other site has it. The rows would then be only here."""
+    replicated = {each.table for each in arrivals if not each.is_unwanted}
+    return [each for each in arrivals if not each.is_unwanted or each.table not in replicated]
+
+
+def _name_skipped_sites(skipped: Sequence[Arrival]) -> None:
+    for site in sorted({each.site for each in skipped}):
+        names = ", ".join(each.table.name for each in skipped if each.site == site)
+        logger.warning("Not waiting for site %s to get %s, which it does not replicate.", site, names)
+
+
 def _list_conflicts(sites: Sites, record: JsonRecord) -> str:
     """Return the command for the other site, where only the last part of the table's name is the same."""
     name = record["table"].rpartition("/" if "/" in record["table"] else ".")[2]
@@ -62,9 +79,9 @@ def _list_conflicts(sites: Sites, record: JsonRecord) -> str:
 
 
 def compare_once(sites: Sites) -> list[JsonRecord]:
-    """Return a `table_arrival` record for each table and other site, as they are now."""
+    """Return a `table_arrival` record for each table and other site that replicates it, as they are now."""
     arrivals = _start(sites, ())
-    return [each.record() for each in _update(sites, arrivals)] if arrivals else []
+    return [each.record() for each in _at_replicating_sites(_update(sites, arrivals))] if arrivals else []
 
 
 def describe_missing(records: Sequence[JsonRecord]) -> Iterator[str]:

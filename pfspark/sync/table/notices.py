@@ -22,7 +22,7 @@ class Kind(StrEnum):
     LAYOUT = auto()
     """A change of the source's layout that the table has refused."""
     EDITED_COPY = auto()
-    """Unsent edits at a site that has only ever received the table."""
+    """Unsent edits at a site that may not write the table, or has only ever received it."""
     RETIREMENT = auto()
     """A table that is no longer replicated, because some site has dropped it."""
 

@@ -32,6 +32,7 @@ class Request:
             Otherwise the replicated key holds, and a table that declares none has none.
         inherits_access: Whether the directory of a new copy gets the access of its parent, instead of being private.
         is_writer: Whether this site's file lets it send the table. Otherwise `options` only receive, whatever the call has said.
+        has_one_writer: Whether that file names exactly one site that may send it.
     """
 
     store: Store
@@ -46,6 +47,7 @@ class Request:
     insists_on_key: bool = False
     inherits_access: bool = False
     is_writer: bool = True
+    has_one_writer: bool = False
 
     @property
     def pair(self) -> str:

@@ -59,6 +59,7 @@ def synchronize(request: Request, reports: Reports, sweep: Sweep) -> Counts:
         log = PassLog(store.root_path, reports, holds.health.table, ignored=Kind.EDITED_COPY)
         try:
             with explaining_failures(request, "synchronized"):
+                _require_undeclared(request)
                 attempt = Attempt.first(request, options)
                 observed = observe(attempt, unused_lookups.pop() if unused_lookups else store.current())
                 if _may_have_moved(observed) and moves.follow_move(request, observed.table, renew):
@@ -85,6 +86,17 @@ def synchronize(request: Request, reports: Reports, sweep: Sweep) -> Counts:
     return supervise(store, name.sql, _WatchedTable(request), make_pass, request.options, reports, defers_lease=True)
 
 
+def _require_undeclared(request: Request) -> None:
+    """Raise RefusedError if the site's file limits where the folder's table goes, because only `replicate` carries that out."""
+    name, schema = request.store.declared_table()
+    if schema.excludes(name) or schema.of(name).is_restricted:
+        raise RefusedError(
+            f"Table {request.name.shown} was not synchronized, because the organization's file limits the sites, writers or "
+            f"columns of {request.store.root_path}. Use `pfspark replicate`. "
+            f"To print the file, {request.commands.of_lake('show')}."
+        )
+
+
 def _may_have_moved(observed: Observation) -> bool:
     """Return whether the table may have been renamed or moved: its folder has change sets, but its name has no state."""
     return bool(observed.listing.all_sets) and not (observed.records.states or observed.options.dry_run)
@@ -105,6 +117,7 @@ def verify_table(request: Request, reports: Reports) -> Counts:
 
     try:
         with explaining_failures(request, "verified"):
+            _require_undeclared(request)
             verification = verify(observe(Attempt.first(request), store.current()))
     except (LakeError, RefusedError) as error:
         record(error)

@@ -69,13 +69,19 @@ def standing_notices(plan: Plan, state: State | None) -> Iterator[Notice]:
 
 
 def _edits_of_receiver(observed: Observation, state: State) -> Iterator[Notice]:
-    """Yield a notice if users have changed a table that this site has only ever received, and this call does not send."""
+    """Yield a notice if users have changed a table that this site may not write, or has only ever received."""
     request, edits = observed.request, state.tally.waiting.get(Wait.SEND)
     writers = (*state.folder.cursors, *(state.folder.generation.seen if state.folder.generation else ()))
     has_sent = request.store.name in map(generations.store_of, writers)
-    if edits and not (observed.options.sends or has_sent):
-        cause = f"users have changed {counted(edits, 'row')} here, but this site has only ever received it"
-        refill, send = request.commands.repeat("--refill"), request.commands.sending_all().repeat()
+    if not edits or observed.options.sends:
+        return
+    changed, refill = f"users have changed {counted(edits, 'row')} here", request.commands.repeat("--refill")
+    if not request.is_writer:
+        cause = f"{changed}, but this site is not one of its writers, so their changes go nowhere"
+        remedy = "To send them, apply a file that lists this site among the writers. To print the present one"
+        yield Notice(cause, f"To discard them, {refill}. {remedy}, {request.commands.of_lake('show')}", edits, Kind.EDITED_COPY)
+    elif not has_sent:
+        cause, send = f"{changed}, but this site has only ever received it", request.commands.sending_all().repeat()
         yield Notice(cause, f"To discard their changes, {refill}. To send them, {send}", edits, Kind.EDITED_COPY)
 
 

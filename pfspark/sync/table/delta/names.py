@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from dataclasses import dataclass
+from collections.abc import Callable, Collection
+from dataclasses import dataclass, replace
 from typing import TypeVar
 
 from pyspark.errors import PySparkException
@@ -46,6 +46,10 @@ class TableName:
     def projection_of(self, rows: DataFrame) -> Projection:
         """Return the `Projection` (the replicated columns) for a DataFrame that was read from any version of the table."""
         return Projection(rows.schema)
+
+    def with_columns(self, columns: Collection[str] | None) -> TableName:
+        """Return this name with a list of the replicated columns, or with none."""
+        return replace(self, columns=None if columns is None else frozenset(columns))
 
     def has_parent(self, spark: SparkSession) -> bool:
         """Return whether the table's schema or parent directory exists. If not, a missing table may only be unmounted."""

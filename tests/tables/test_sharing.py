@@ -1,0 +1,207 @@
+"""The organization's file says which tables go to which site, and who may write them."""
+
+import logging
+import shutil
+
+import pytest
+
+from pfspark import cli
+from pfspark.errors import NotArrivedError, RefusedError, UsageError
+from pfspark.lake.configuration.organizations import export_declaration
+from pfspark.lake.syncs import Syncs
+from tests.support.failures import Snapshot
+from tests.support.lake_contents import in_any_file
+from tests.support.output_validation import assert_declared
+from tests.support.schemas import schemas, settle
+
+ROWS = "SELECT int(id), 'old' AS v FROM range(0, 3, 1, 1)"
+SECRETS = "SELECT 1 AS id, 'secret-salary' AS v"
+
+
+@pytest.fixture
+def three(spark, tmp_path):
+    with schemas(spark, tmp_path, "eu", "us", "ap") as found:
+        yield found
+
+
+def has_secret(site):
+    return bool(in_any_file(site.sites.path(site.host), {"secret-salary"}))
+
+
+def declare(sites, **settings):
+    for each in sites:
+        each.declare(**settings)
+
+
+def replicas(site, table):
+    folder = site.lake._context.resolve_folder("main", site.host, f"/sales/{table}")
+    rows = site.lake._context.current().records("replica_lists", store=site.host, folder=folder, listing="listed")
+    return {each["peer"] for each in rows}
+
+
+def shown(site):
+    for each in (records := Syncs(site.lake).tables()):
+        assert_declared(each)
+    return {each["table"].rpartition("/")[2]: each for each in records}
+
+
+def said(caplog, text):
+    return sum(text in each for each in caplog.messages)
+
+
+@pytest.mark.integration
+@pytest.mark.data_loss
+def test_unlisted_site_gets_nothing_until_it_is_added_and_leaves_when_it_is_removed(three, caplog):
+    eu, us, ap = three
+    caplog.set_level(logging.WARNING)
+    eu["t"].create(SECRETS)
+    eu.declare(tables={"t": {"key": "id", "sites": ["eu", "us"]}})  # the others have yet to apply the file
+    assert (eu.replicate(), ap.replicate(), us.replicate()) == ({"t": {"rows_sent": 1}}, {}, {"t": {"rows_written": 1}})
+    assert not (ap.problems or has_secret(ap) or ap.contents()) and has_secret(us) and replicas(ap, "t") == {"eu", "us"}
+    assert [each["site"] for each in eu.lake.wait_for_tables(at_most="0s")] == ["us"] and said(caplog, "Not waiting for site ap")
+    assert (shown(eu)["t"]["key"], shown(eu)["t"]["sites"]) == (["id"], ["eu", "us"])
+    eu.declare(tables={"t": {"sites": ["eu", "us", "ap"]}})
+    for each in eu, ap, eu, ap:
+        each.replicate()
+    assert ap.contents() == eu.contents() and not ap.problems
+    ap["t"].sql("INSERT INTO $t VALUES (2, 'last')")
+    ap.declare(tables={"t": {"sites": ["eu", "us"]}})
+    assert ap.replicate() == {"t": {"rows_sent": 1}}
+    eu["t"].sql("INSERT INTO $t VALUES (3, 'later')")
+    assert eu.replicate() == {"t": {"rows_sent": 1, "rows_written": 1}}
+    assert (ap.replicate(), ap.replicate(), ap.problems) == ({}, {}, {}) and replicas(ap, "t") == {"eu", "us"}
+    assert said(caplog, "so it can be dropped here") == 1 and len(ap["t"].rows()) == 2
+    assert shown(ap)["t"]["limits"] == ["local"] and not ap.failed_check()
+    assert not in_any_file(ap.sites.path("ap"), {"later"})
+
+
+@pytest.mark.integration
+@pytest.mark.data_loss
+def test_only_the_writer_sends_and_a_table_that_was_sent_by_mistake_is_taken_back(hosts, paste, caplog):
+    eu, us = hosts
+    eu["t"].create(ROWS), eu["salaries"].create(SECRETS), eu["tmp_1"].create(ROWS)
+    declare(hosts, writers=["eu"], exclude=["tmp_*"], tables={"t": {"key": "id"}})
+    assert eu.replicate(tables=["*", "tmp_1"]).keys() == us.replicate().keys() == {"t", "salaries"}
+    with pytest.raises(RefusedError, match="limits the sites, writers or columns"):
+        eu["t"].sync()
+    declare(hosts, writers=["us"], exclude=["tmp_*", "salaries"])
+    eu["t"].sql("INSERT INTO $t VALUES (8, 'stray')"), us["t"].sql("INSERT INTO $t VALUES (9, 'new')")
+    assert (us.replicate(), eu.replicate(direction="both")) == ({"t": {"rows_sent": 1}}, {"t": {"rows_written": 1}})
+    assert "is not one of its writers" in eu.problems["t"] and "is not one of its writers" in eu.failed_check()
+    paste(eu.problems["t"], "--refill")
+    assert (eu.replicate(), us.replicate(), eu.problems, us.problems) == ({}, {}, {}, {})
+    assert eu["t"].rows() == us["t"].rows() and len(eu["t"].rows()) == 4
+    assert eu["salaries"].rows() == us["salaries"].rows() and said(caplog, "no longer replicated") == 2
+    assert all(each.status().keys() == {"sales", "t"} and "salaries" not in str(each.lake.folders().collect()) for each in hosts)
+
+
+@pytest.mark.integration
+@pytest.mark.data_loss
+def test_misspelled_or_renamed_table_does_not_escape_its_declaration(hosts):
+    eu, _ = hosts
+    eu["salaries"].create(SECRETS)
+    eu.lake.apply({**eu.sites.declared, "schemas": {"eu.sale": {"sites": ["eu"]}}})
+    with pytest.raises(RefusedError, match=r"declares \[schemas.eu.sale\], which resembles it"):
+        eu.replicate()
+    eu.declare(tables={"salarys": {"sites": ["eu"]}}, prune=True)
+    assert eu.replicate() == {} and "the name salarys in the organization's file resembles it" in eu.problems["salaries"]
+    eu.declare(exclude=["salaries"], prune=True)
+    assert eu.replicate() == {} == eu.problems
+    shutil.move(eu.path / "salaries", eu.path / "pay")
+    assert eu.replicate() == {} == eu.problems and not has_secret(eu)
+
+
+@pytest.mark.exhaustive
+def test_site_that_leaves_a_table_out_leaves_its_list_and_returns(three, capsys):
+    eu, us, ap = three
+    eu["t"].create(ROWS), eu["products"].create(ROWS)
+    eu.replicate(), us.replicate(), ap.replicate(tables="products")
+    settle(eu, us, ap)
+    eu["t"].sql("INSERT INTO $t VALUES (9, 'secret-salary')")
+    settle(eu, us, ap)
+    assert replicas(eu, "t") == {"eu", "us"} and not has_secret(ap) and len(eu.lake.wait_for_tables(at_most="0s")) == 3
+    with pytest.raises(NotArrivedError, match="Site ap excludes it"):
+        eu.lake.wait_for_tables(sites="ap", at_most="0s")
+    assert cli.run(["why", "--store", "ap", "--folder", "/sales/t", "--lake", str(ap.sites.path("ap"))]) in (0, 1)
+    assert "replica list" in " ".join(capsys.readouterr().out.split())
+    ap.replicate(tables="t")
+    settle(eu, us, ap)
+    assert ap.contents() == eu.contents() and not ap.problems
+
+
+@pytest.mark.exhaustive
+@pytest.mark.parametrize("is_posted", [False, True])
+def test_removed_site_keeps_its_unsent_changes_until_it_is_listed_again(three, is_posted):
+    eu, us, ap = three
+    eu["t"].create(ROWS)
+    declare([eu], tables={"t": {"key": "id"}})
+    settle(eu, us, ap)
+    ap["t"].sql("INSERT INTO $t VALUES (9, 'unsent')")
+    if is_posted:
+        assert ap.replicate(rounds=False) == {"t": {"rows_sent": 1}}
+    eu.declare(tables={"t": {"sites": ["eu", "us"]}})
+    settle(eu, us, ap)
+    assert "may have changes that no other site has" in ap.problems["t"] and len(eu["t"].rows()) == 3
+    eu.declare(tables={"t": {"sites": ["eu", "us", "ap"]}})
+    settle(eu, us, ap)
+    assert len(eu["t"].rows()) == 4 and eu.contents() == us.contents() == ap.contents()
+    assert not any(each.problems or each.failed_check() for each in three)
+
+
+@pytest.mark.exhaustive
+def test_site_returns_with_its_outdated_copy_and_files_that_disagree_come_to_rest(three, caplog):
+    eu, us, ap = three
+    eu["t"].create(ROWS)
+    declare(three, tables={"t": {"key": "id"}})
+    settle(eu, us, ap)
+    us.declare(tables={"t": {"sites": ["eu", "us"]}}), ap.declare(tables={"t": {"sites": ["eu", "us", "ap"]}})
+    settle(eu, us, ap)
+    assert replicas(ap, "t") == {"eu", "us"} and said(caplog, "declares schema") >= 3
+    eu["t"].sql("DELETE FROM $t WHERE id = 0", "UPDATE $t SET v = 'new' WHERE id = 1")
+    settle(eu, us, ap)
+    declare(three, tables={"t": {"sites": ["eu", "us", "ap"]}})
+    settle(eu, us, ap)
+    assert ap.contents() == us.contents() == eu.contents() == {"t": [(1, "new"), (2, "old")]}
+    assert not any(each.problems or each.failed_check() for each in three)
+
+
+@pytest.mark.exhaustive
+def test_table_moves_to_a_site_that_has_not_had_it(three):
+    eu, us, ap = three
+    eu["t"].create(ROWS)
+    declare(three, tables={"t": {"key": "id", "sites": ["eu"]}})
+    settle(eu, us, ap)
+    declare(three, tables={"t": {"sites": ["ap"]}})
+    settle(eu, us, ap)
+    assert ap.contents() == eu.contents() and not us.contents() and replicas(us, "t") == {"ap"}
+    assert not any(each.problems or each.failed_check() for each in three)
+
+
+@pytest.mark.exhaustive
+def test_options_only_narrow_the_file(hosts):
+    eu, us = hosts
+    eu["t"].create(ROWS)
+    declare(hosts, writers=["eu"], erase_within="90d", tables={"t": {"key": "id"}})
+    eu.replicate(), us.replicate()
+    assert us.status()["t"]["rows"] == 3 and "7776000" in str([*us.lake._context.current().records("folder_properties")])
+    for options, message in ({"erase_within": False}, "can only shorten"), ({"keys": {"t": "v"}}, "another key"):
+        with pytest.raises(RefusedError, match=message):
+            eu.replicate(**options)
+    with pytest.raises(UsageError, match="lets only site eu write it"):
+        us.replicate(tables="t", reseed=True)
+    assert us.replicate(direction="send") == {} and "this call only sends" in us.problems["t"]
+
+
+@pytest.mark.exhaustive
+def test_restored_lake_gets_its_later_declaration_back(hosts):
+    eu, us = hosts
+    eu["t"].create(ROWS)
+    settle(eu, us)
+    snapshot = Snapshot(eu)
+    eu.declare(exclude=["salaries"])
+    eu["salaries"].create(SECRETS)
+    settle(eu, us)
+    snapshot.restore_lake()
+    settle(eu, us)
+    assert export_declaration(eu.lake._context)["schemas"] == {"sales": {"exclude": ["salaries"]}}
+    assert not (has_secret(eu) or has_secret(us))
