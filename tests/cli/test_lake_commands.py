@@ -157,7 +157,7 @@ def test_demo_text_output_matches_tutorial(run: Callable[..., str], tmp_path: Pa
     assert gap == "PFS3 /Launch PFS2:1-9 2026-01-06 00:00 not yet 2026-01-06 12:00"
     actual = [line.rstrip() for line in output.splitlines() if line.strip()]
     text = (SCENARIOS.parents[1] / "pfspark/docs/tutorial.md").read_text()
-    [excerpt] = re.findall(r"compares this excerpt with the output of the demo -->\n```console\n(.+?)\n```", text, re.DOTALL)
+    [excerpt] = re.findall(r"compares this with the demo -->\n```console\n(.+?)\n```", text, re.DOTALL)
     expected = [line.rstrip() for line in excerpt.splitlines() if line.strip()]
     first = actual.index(expected[0])
     assert expected == actual[first : first + len(expected)]

@@ -21,7 +21,7 @@ METHODS = [name for name, _ in inspect.getmembers(Lake, inspect.isfunction) if n
 
 @pytest.fixture(scope="module")
 def lake(tmp_path_factory: pytest.TempPathFactory) -> Lake:
-    return Lake.create(tmp_path_factory.mktemp("types") / "lake", lambda: pytest.fail("Spark is not needed"))
+    return Lake.create((tmp_path_factory.mktemp("types") / "lake").as_uri(), lambda: pytest.fail("Spark is not needed"))
 
 
 @pytest.mark.parametrize(

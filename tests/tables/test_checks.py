@@ -112,7 +112,7 @@ def test_table_that_is_created_again_during_a_pass_sends_nothing(pair, monkeypat
         a.create("SELECT 1 AS id, 'other' AS v").sql("INSERT INTO $t VALUES (2, 'other')")
         require_current(observed, **options)
 
-    monkeypatch.setattr("pfspark.sync.table.table_pass.require_current", recreate_first)
+    monkeypatch.setattr("pfspark.sync.table.applying.exchange.require_current", recreate_first)
     assert a.sync(max_delete=1) == {"unkept": 1} and "a rebuild that has lost 8 of 10 rows" in a.notices[0]
     assert a.batches() == batches
 

@@ -15,7 +15,6 @@ from pfspark.model.constants import ROW_BATCH
 from pfspark.query.syncs import table_overview
 from pfspark.rules.change_sets import VERSION_COUNT
 from pfspark.sync.replicate import schema_sync  # noqa: F401 - only loaded modules get the clock
-from pfspark.sync.table import table_pass
 from pfspark.sync.table.applying import compaction
 from tests.support.clocks import clock_ahead
 from tests.support.lake_contents import bodies, in_any_file, in_bodies, rows_of
@@ -63,7 +62,7 @@ def start_erasing(first, *others, key="id", query=PEOPLE):
 
 def kill_after_sending(site, monkeypatch):
     with monkeypatch.context() as patch, pytest.raises(Killed):
-        patch.setattr(table_pass, "write", lambda *_: kill())
+        patch.setattr("pfspark.sync.table.applying.exchange.write", lambda *_: kill())
         site.replicate()
     site.lake.run(flush=True)
 

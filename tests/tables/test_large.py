@@ -9,7 +9,6 @@ import pytest
 
 from pfspark.maintenance import compaction
 from pfspark.spark.data import limits
-from pfspark.sync.table import table_pass
 from pfspark.sync.table.applying import writing
 from pfspark.sync.table.comparing import inputs
 from pfspark.sync.table.rows.bounds import as_literals, bounded_columns, bounds_of
@@ -147,7 +146,7 @@ def test_batches_of_a_base_are_freed_once_it_has_ended(copies, decoded, end, low
     elif end == "killed replacement":
         a.sql("UPDATE $t SET v = 'new'"), a.send(reseed=True)
         with monkeypatch.context() as patch, pytest.raises(Killed):
-            patch.setattr(table_pass.compaction, "compact", lambda *_: kill())
+            patch.setattr("pfspark.sync.table.applying.exchange.compaction.compact", lambda *_: kill())
             b.sync()
         a.sql("DELETE FROM $t WHERE id = 0"), a.send(), b.sync()
         assert a.rows() == b.rows()

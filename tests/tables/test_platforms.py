@@ -7,8 +7,7 @@ import pytest
 from pyspark.errors import AnalysisException
 
 from pfspark.storage.delta import local_files
-from pfspark.sync.table.applying import writing
-from pfspark.sync.table.delta import layout_changes, overwriting, user_table
+from pfspark.sync.table.delta import layout_changes, overwriting, table_writes, user_table
 from tests.support.managed_tables import NO_HISTORY, enforcing_retention, hiding_files
 from tests.support.syncs import Killed
 from tests.support.table_sync import FEED, at_write, forget_logs, kill
@@ -59,10 +58,8 @@ def test_write_is_checked_after_a_kill_without_the_version_before_it(copies, man
     a, b = copies[0].in_new_folder("managed", "AB")
     a.create(ROWS, FEED | NO_HISTORY).send(key="id"), b.sync()
     a.sql("UPDATE $t SET v = 'a' WHERE id = 1"), a.send()
-    statement = writing.table_writes._merge_statement
-    monkeypatch.setattr(
-        writing.table_writes, "_merge_statement", lambda *given: statement(*given).replace("= source.c1", "= 'altered'")
-    )
+    statement = table_writes._merge_statement
+    monkeypatch.setattr(table_writes, "_merge_statement", lambda *given: statement(*given).replace("= source.c1", "= 'altered'"))
     with pytest.raises(Killed):
         b.sync(progress=at_write(kill, after=True))
     assert b.send() == {"known": 3, "unkept": 1} and "stored with other values" in b.notices[0] and a.sync() == {"known": 4}

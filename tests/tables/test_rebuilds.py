@@ -95,7 +95,7 @@ def test_chain_of_differences_serves_a_late_site_and_survives_a_kill(spark, tmp_
         copy_all(eu, us)
         eu.rebuild("t", numbered(1, 6), KEYED)
         with monkeypatch.context() as patch, pytest.raises(Killed):
-            patch.setattr("pfspark.sync.table.table_pass.write", lambda *_: kill())
+            patch.setattr("pfspark.sync.table.applying.exchange.write", lambda *_: kill())
             eu.replicate()
         eu["t"].sql("DELETE FROM $t WHERE id = 1")
         assert eu.replicate() == {"t": {"deletions_sent": 1}}

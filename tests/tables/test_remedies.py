@@ -19,9 +19,9 @@ from pfspark.query.state.readiness import Lag, Wait
 from pfspark.query.syncs.call_limits import Grant
 from pfspark.sync.control.options import Options
 from pfspark.sync.table import table_pass
-from pfspark.sync.table.delta import table_writes
+from pfspark.sync.table.delta import layouts, table_writes
 from pfspark.sync.table.delta.write_errors import TableBusyError, TableChangedError
-from pfspark.sync.table.planning import obstacles, plan
+from pfspark.sync.table.planning import obstacles
 from pfspark.sync.table.remedies import Commands, as_argument
 from tests.support.schemas import assert_equal_without_problems, schemas, settle
 from tests.support.table_sync import FEED, MAPPING
@@ -212,10 +212,12 @@ def test_passes_that_other_processes_disturb(hosts, mend, monkeypatch):
         eu[name].create(numbered(0, 1), KEYED)
     eu["plain"].create(numbered(0, 1), KEYED)
     with monkeypatch.context() as patch:
-        read_layout = plan.read_layout
+        read_layout = layouts.read_layout
         unknown = {"properties": {"delta.targetFileSize": "1gb"}}
         patch.setattr(
-            plan, "read_layout", lambda table: read_layout(table).model_copy(update=unknown if "plain" in table.name.sql else {})
+            layouts,
+            "read_layout",
+            lambda table: read_layout(table).model_copy(update=unknown if "plain" in table.name.sql else {}),
         )
         eu.replicate(), us.replicate()
     mend(us, "plain", "was created without")

@@ -8,7 +8,6 @@ from uuid import uuid4
 
 import pytest
 
-from pfspark.sync.table import table_pass
 from pfspark.sync.table.delta.names import TableName
 from pfspark.sync.table.delta.view import TableView
 from tests.support.schemas import schemas, settle
@@ -205,7 +204,7 @@ def test_former_and_unfilled_tables_replace_nothing_and_a_lost_reseed_stops_noth
         us["restored"].sql("INSERT INTO $t VALUES (3, 'old')"), us.replicate()
         eu.drop("former"), eu.drop("unfilled"), eu.replicate(), eu.decide(former="approve", unfilled="reject")
         with monkeypatch.context() as patch, pytest.raises(Killed):
-            patch.setattr(table_pass, "_synchronize_rows", lambda *_: kill())
+            patch.setattr("pfspark.sync.table.deciding.compare_rows", lambda *_: kill())
             eu.replicate(tables="unfilled")
         eu["unfilled"].sql("INSERT INTO $t VALUES (9, 'new')"), eu["restored"].sql("ALTER TABLE $t DROP COLUMN v")
         after_drop = datetime.now(UTC).isoformat()

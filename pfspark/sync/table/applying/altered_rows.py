@@ -63,9 +63,11 @@ def _describes_its_commit(plan: Plan) -> bool:
 
 def concurrent_edits(table: TableView, intended: State, written: int) -> list[LoggedCommit]:
     """Return the commits in which users have changed rows between the pass's read and the version that it has `written`."""
-    # A pass that creates or replaces the table records no commit, but its intention has the version that the write follows.
-    assert intended.intention is not None
-    read = intended.table.commit.version if intended.table.commit else intended.intention.after
+    if intended.table.commit:
+        read = intended.table.commit.version
+    else:  # a pass that creates or replaces the table records no commit, but the version that its write follows
+        assert intended.intention is not None
+        read = intended.intention.after
     return [each for each in table.history.after(read) if each.changes_rows and each.commit.version < written]
 
 
