@@ -133,7 +133,11 @@ class BatchReader:
         return union_all(*(self._decode_alike(each, has_values, ["batch"] if with_batch else []) for each in by_schema.values()))
 
     def _decode_alike(self, manifests: Sequence[Manifest], has_values: bool, extra: Sequence[str]) -> DataFrame:
-        """Decode the batches of change sets that have the same schema. With `has_values`, convert the values to `schema`."""
+        """Decode the batches of change sets that have the same schema, with the `extra` fields of `encoding.decode`.
+
+        With `has_values`, all columns are decoded and converted to the reader's `schema`. Otherwise only the key columns are
+        read.
+        """
         lookup, stored = self.listing.lookup, manifests[0].table_schema
         spark, identity = lookup.evaluator.spark, RowIdentity(stored, manifests[0].key)
         positions, bodies = [*(range(len(stored)) if has_values else identity.key_fields)], self.bodies.frame(spark)
@@ -148,6 +152,7 @@ class BatchReader:
 
     def _with_origin(self, bodies: DataFrame, manifests: Sequence[Manifest]) -> DataFrame:
         """Return the bodies that belong to these `manifests`, each with the writer of its change set in a column `origin`."""
+        # If all bodies of the reader are wanted and have the same writer, no join is needed.
         if len(manifests) == len(self.manifests) and len({each.writer for each in manifests}) == 1:
             return bodies.withColumn("origin", F.lit(manifests[0].writer))
         batches = self.listing.lookup.where(self.batches, "id", "writer", "hash", id=[each.id for each in manifests])
@@ -158,7 +163,10 @@ class BatchReader:
 def open_batches(
     listing: Listing, manifests: Collection[Manifest], schema: StructType, *, only: Collection[str] | None = None
 ) -> BatchReader:
-    """Return a lazy reader of some change sets, or `only` of the bodies with these hashes. Raise LakeError if one is missing."""
+    """Return a lazy reader of some change sets, which converts their values to `schema`. Raise LakeError if a body is missing.
+
+    `only` restricts it to the bodies with these hashes. None means all bodies, and an empty collection means none.
+    """
     with_versions = [each for each in manifests if each.versions and (only is None or only)]
     batches = listing.batches_of(with_versions)
     if not with_versions:

@@ -45,7 +45,7 @@ class Fork(NamedTuple):
 
 
 def new_token() -> str:
-    """Return the token of a new `Link`."""
+    """Return a random token for a new `Link`, which tells its pass from another one that has used the same number."""
     return secrets.token_hex(5)
 
 

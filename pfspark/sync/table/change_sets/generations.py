@@ -48,6 +48,7 @@ class Generation(BaseModel, frozen=True, serialize_by_alias=True, validate_by_na
         versions that it has applied must come from the founder's store, and the reseeding table must have had them too (`seen`).
         """
         store = store_of(self.founder)
+        # The default `cn - 1` makes the comparison fail for a writer that the reseeding table had never seen.
         has_only_inherited = all(
             store_of(writer) == store and cn <= self.seen.get(writer, cn - 1) for writer, cn in cursors.items()
         )

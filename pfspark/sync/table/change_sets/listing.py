@@ -200,10 +200,11 @@ class Listing:
         return self.has_all_versions(cursors) and not self.withdrawn_from(cursors)
 
     def still_arriving(self, numbers: Iterable[tuple[str, int]]) -> dict[str, int]:
-        """Return the highest number of each writer in some `Manifest.superseded_by` entries, if a table should wait for it.
+        """Return, by writer, the number that a table must reach to have the successors of some pruned versions.
 
-        If the generation extends an earlier one, an inherited change set can name earlier writers that were not inherited. Their
-        change sets will never arrive, so these writers are left out.
+        `numbers` are (writer, number) entries of `Manifest.superseded_by`, and the highest of each writer counts, whether or not
+        it has arrived already. If the generation extends an earlier one, an inherited change set can name earlier writers that
+        were not inherited. Their change sets will never arrive, so these writers are left out.
         """
         highest = dict(sorted(numbers))
         if not ((generation := self.generation) and generation.full_copy is not None):
@@ -290,7 +291,11 @@ class Listing:
 
 
 def _withdrawn_above(manifest: Manifest, cursors: Mapping[str, int]) -> list[int]:
-    """Return the start of each range that a change set withdraws, and in which its writer's cursor lies."""
+    """Return the number of each fork that a change set has ended, if a table with these `cursors` may be on a withdrawn branch.
+
+    That is so if the writer's cursor lies strictly within a `withdrawn` range, whose numbers the writer has used twice. The range
+    starts at the fork.
+    """
     return [above for above, end in manifest.withdrawn if above < cursors.get(manifest.writer, START) < end]
 
 
@@ -342,7 +347,8 @@ def open_folders(lookup: Lookup, org: str, view: StoreView, paths: Mapping[str, 
 def _erase_within(view: StoreView, folder: str) -> timedelta | Literal[False] | None:
     """Return a folder's `Folder.erase_within`: the shortest time that is set on it or on its parent.
 
-    Sites that start at the same time each create a parent, so all folders with the parent's path count.
+    Sites that start at the same time each create a parent, so all folders with the parent's path count. The stored values are
+    seconds or `none`. Without any time, the result is False if some value is `none`, and otherwise None for the default.
     """
     parent_path = view.path(view.folders[folder].parent)
     limited = (each for each, one in view.folders.items() if ERASE_WITHIN in one.properties)
@@ -383,6 +389,7 @@ class Contents:
                 forked[manifest.writer, row["fork"]].append(manifest)
             if manifest.id in position.summaries and not row["is_complete"]:  # its summary is outdated
                 return list_change_sets(self.lookup, replace(position, summaries={}))
+            # A change set whose batches were all read can get a new summary. Otherwise it keeps the one that it had, if any.
             if summary := tuple(row["summary"].values()) if row["summary"] else position.summaries.get(manifest.id):
                 summaries[manifest.id] = summary
         sets.sort(key=lambda each: (each.manifest.commit.micros, each.manifest.number, each.manifest.id))

@@ -43,7 +43,7 @@ class Overwrite(BaseModel, frozen=True):
 
     Attributes:
         micros: The time of its commit.
-        number: That of the change set which has sent it. Compaction can move it into one with a higher number.
+        number: The number of the change set that has sent it. Compaction can merge that into one with a higher number.
         seen: The number up to which the table had the versions of each writer.
         redefines: Whether it has also defined the table again. Earlier releases do not say so.
     """
@@ -93,8 +93,8 @@ class Manifest(BaseModel, frozen=True):
         overwrite: The last overwrite that it includes.
         rows: How many rows the writer's table had, unless an earlier release has sent it.
         shared: What its versions have in common, if it is a large first copy. Each batch then has a `batches.Digest`.
-        removed: If the table has no key, bounds that include every row that it deletes. Its other versions have new keys. None
-            means that neither is known.
+        removed: If the table has no key, bounds that include every row that it deletes. Its other versions have new keys. An
+            empty tuple means that it deletes nothing, and None that it may change any row.
         is_keyless: Whether a user has declared that the table has no key, as opposed to giving it none.
         has_updates: If the table has no key, whether some of its deletions and insertions may be updates. None means unknown.
         rewritten_by: The store that has posted it in place of other change sets, unless an earlier release has.

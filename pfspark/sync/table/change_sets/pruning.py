@@ -2,6 +2,13 @@
 
 This reads only the folder, so it also works for a table that this site does not replicate. A version is *dominated* if a later
 one was made with knowledge of it. The last deletion of a key and the losers of conflicts are not, so they stay.
+
+A change set covers a range of its writer's numbers, above `previous` and up to `number`. A rewrite covers the same numbers as its
+originals. So ranges overlap if two stores have rewritten at once, or if a rewrite has arrived before its originals' deletion.
+
+A *span* is the unit of pruning: a complete change set and all complete ones that overlap it, directly or through others. They
+store the same versions, so pruning only one would leave the dominated values in the others. A *remnant* is an incomplete change
+set within a span's range. The span makes it unnecessary, so it is deleted when the span is rewritten.
 """
 
 from __future__ import annotations
@@ -36,7 +43,7 @@ class Span:
 
     Attributes:
         sets: The complete change sets, which overlap, in the order of their numbers.
-        remnants: The incomplete ones within the range.
+        remnants: The writer's incomplete change sets whose numbers all lie within the range that `sets` cover.
     """
 
     sets: Sequence[Manifest]
@@ -62,7 +69,7 @@ class Survey:
     """The superseded versions of some complete change sets.
 
     Attributes:
-        spans: The ranges that have the values of such versions, or are redundant.
+        spans: The spans to rewrite, because they have the values of such versions or store some versions twice.
         dominated: The versions, each with its `batch`.
         batches: The number of versions in each batch by the hash of its body, by the ID of the change set.
         affected: The hashes of the bodies that have the values of a dominated version. A dominated deletion mark has none.
@@ -104,6 +111,7 @@ def _dominated(listing: Listing, manifests: Sequence[Manifest], by_set: Mapping[
     smaller one, and the others are filtered out early.
     """
     evaluator = listing.lookup.evaluator
+    # Without key columns, each inserted row has a new key. So only a deletion can dominate, and `removed == ()` rules that out.
     only_inserts = all(not each.key and each.removed == () for each in manifests)
     if len(manifests) < 2 or only_inserts:
         return Relation.empty(struct(LOCATED_VERSIONS))
@@ -124,12 +132,17 @@ def _by_batch(versions: DataFrame) -> DataFrame:
 
 
 def _spans(listing: Listing, manifests: Sequence[Manifest]) -> Iterator[Span]:
-    """Group complete change sets into spans, in the order of their writers and numbers."""
+    """Group the complete `manifests` whose ranges of numbers overlap, and yield a `Span` for each group, by writer and number.
+
+    For example, a writer's ranges (0, 5], (0, 9] and (5, 9] form one span, and (9, 12] starts the next. Overlapping change sets
+    store the same versions, so a value leaves the folder only if all of them are rewritten. Each span also gets its remnants: the
+    listing's incomplete change sets within its range.
+    """
     incomplete = [each.manifest for each in listing.sets if not each.is_complete]
     for writer, of_writer in groupby(sorted(manifests, key=attrgetter("writer", "previous")), attrgetter("writer")):
         groups: list[list[Manifest]] = []
         for each in of_writer:
-            if groups and each.previous < max(one.number for one in groups[-1]):
+            if groups and each.previous < max(one.number for one in groups[-1]):  # it starts before the last group ends
                 groups[-1].append(each)
             else:
                 groups.append([each])
@@ -140,7 +153,10 @@ def _spans(listing: Listing, manifests: Sequence[Manifest]) -> Iterator[Span]:
 
 
 def prune(store: Store, found: Survey, spans: Sequence[Span]) -> None:
-    """Rewrite `spans` without their dominated versions, in one commit for each run of spans that can be merged."""
+    """Rewrite `spans` without their dominated versions.
+
+    Neighboring spans that can be merged form a *run*. Each run becomes one change set, in one commit.
+    """
     runs: list[list[Span]] = []
     for span in spans:
         if runs and _can_merge(runs[-1][-1], span):
@@ -171,7 +187,7 @@ def _rewrite(store: Store, found: Survey, run: Sequence[Span]) -> None:
     count = evaluator.run(_without(reader.versions().node, dominated=found.dominated.node)).estimated_rows
     manifest = rewriting.rewritten_manifest(listing, sets, count + sum(reused.values()), found.numbers)
     posts = [batches.reposts(listing, manifest, reused)] if reused else []
-    if count or not reused:
+    if count or not reused:  # even if no version is left, an empty batch must cover the numbers, or they would be a gap
         dominated = for_join(evaluator.spark, found.dominated.select(struct(_IDENTITY)))
         kept = reader.with_values().join(dominated, [*row_versions.IDENTITY], "left_anti")
         posts.append(batches.posts(kept, manifest, count=count))
@@ -196,4 +212,5 @@ def _reusable(found: Survey, span: Span, schema: StructType) -> dict[str, int]:
 
 @rule(_IDENTITY)
 def _without(versions: DataFrame, *, dominated: DataFrame) -> DataFrame:
+    """Return the key, writer and number of each version that is not `dominated`, once even if several batches have it."""
     return versions.select(*row_versions.IDENTITY).join(dominated, [*row_versions.IDENTITY], "left_anti").distinct()

@@ -27,7 +27,11 @@ MAX_ALTERED_PARTS = 500
 
 
 def altered_parts(manifests: Sequence[Manifest]) -> set[tuple[str, str]]:
-    """Return the layout parts that were added, changed or dropped in the course of some change sets, as (part, digest) pairs."""
+    """Return the layout parts that were added, changed or dropped in the course of some change sets, as (part, digest) pairs.
+
+    A digest is the hash of a part's value. A pair is returned if some of the announced layouts have it but not all, or if a
+    rewritten change set has kept it from those that it replaces.
+    """
     announced = [{*each.layout.digests().items()} for each in manifests if each.layout] or [set()]
     return (set.union(*announced) - set.intersection(*announced)).union(*(each.altered_parts for each in manifests))
 

@@ -87,14 +87,18 @@ def bounds_of(columns: Sequence[BoundedColumn], lows: Sequence[str | None], high
 
 
 def overlap(first: Bounds, second: Bounds) -> bool:
-    """Return whether a row can be within both bounds."""
+    """Return whether a row can be within both bounds: the ranges intersect in every column that both of them restrict."""
     return all(low <= second[label][1] and second[label][0] <= high for label, (low, high) in first.items() if label in second)
 
 
 def as_literals(bounds: Bounds, schema: T.StructType) -> dict[str, tuple[str, str]]:
-    """Decode bounds into SQL for the lowest and highest value, by lower-case column name. The table must have no key."""
+    """Decode bounds into SQL for the lowest and highest value, by lower-case column name.
+
+    The table must have no key, because a key can have bounds of strings, which are cut and so cannot be decoded.
+    """
 
     def as_literal(text: str, kind: str) -> str:
+        """Return SQL for the value that `BoundedColumn.as_text` has encoded. Subtracting `_OFFSET` restores its sign bit."""
         return _SCALES[kind].from_number.format(int(text or "0", 16) - _OFFSET)
 
     known = (each for each in bounded_columns(schema, ()) if each.label in bounds)

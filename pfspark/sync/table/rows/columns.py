@@ -169,6 +169,7 @@ def _wider(first: T.DataType, second: T.DataType, path: Path) -> T.DataType:
 def _widened(narrow: T.DataType, wide: T.DataType) -> T.DataType | None:
     """Return the type that holds the values of both, if Delta can widen `narrow` to `wide` or to a larger decimal, or None."""
     if isinstance(wide, T.DecimalType) and isinstance(narrow, (*INTEGERS, T.DecimalType)):
+        # Delta widens a BIGINT only to a decimal with at least 20 digits before the point, and smaller integers to one with 10.
         decimal = narrow if isinstance(narrow, T.DecimalType) else T.DecimalType(20 if isinstance(narrow, T.LongType) else 10)
         scale = max(decimal.scale, wide.scale)
         precision = max(decimal.precision - decimal.scale, wide.precision - wide.scale) + scale
@@ -197,7 +198,10 @@ def differences(present: T.DataType, wanted: T.DataType, path: Path = ()) -> Ite
 
 
 def lacking(schema: T.StructType, other: T.StructType) -> list[Difference]:
-    """Return what a portable schema needs to hold all values of another. Raise IncompatibleError if it never can."""
+    """Return the columns and nested fields that `schema` must add or widen to hold all values of `other`. Both are portable.
+
+    Raise IncompatibleError if some column has two types that cannot be widened to a common one.
+    """
     return [*differences(schema, combined(schema, other))]
 
 
@@ -210,7 +214,11 @@ def are_equivalent(first: T.StructType, second: T.StructType) -> bool:
 
 
 def converted(value: str, source: T.DataType, target: T.DataType, depth: int = 0) -> str:
-    """Return SQL that converts a value to a type that holds all its values. Unlike a cast, it matches fields by name."""
+    """Return SQL that converts a `value`, given as SQL, from the type `source` to a `target` that holds all its values.
+
+    Unlike a cast, it matches the fields of structs by name. `depth` counts the enclosing arrays and maps, so that nested lambdas
+    get different variables.
+    """
     each = f"element_{depth}"
     if source == target:
         return value

@@ -26,7 +26,7 @@ from pfspark.sync.table.rows.columns import value_names
 VERSION_COLUMNS = f"{declared(' ', without=['origin'])}, lacks array<string>"
 """`lacks` has the lower-case names of the batch's columns that the version's table did not have."""
 BATCH_BYTES, DECODED_BYTES = 4 << 20, 64 << 20
-"""A batch ends at either size. The second keeps the tasks even if the values compress well."""
+"""A batch ends at either size. The first is compressed. The second keeps tasks similar in size if values compress well."""
 MAX_ROW_BYTES = MAX_BODY_BYTES - (16 << 10)
 """The largest body that a pass sends. The margin is for the columns that a compaction may add when it encodes the row again."""
 WITH_KEYS = "body binary, keys array<string>, hashes array<bigint>"
@@ -72,6 +72,8 @@ def encode(
             if not has_parts:
                 yield batch
                 continue
+            # A run is consecutive rows of one file. `first` is the first row not yet passed on, and `start` that of the run.
+            # `size` estimates the bytes so far of the `current` file, which is large from a quarter of the limit on.
             runs, rows, first, start = pc.run_end_encode(batch[part]), batch.drop_columns([part]), 0, 0
             for value, end in zip(runs.values.to_pylist(), runs.run_ends.to_pylist(), strict=True):
                 if value != current and size >= limit // 4:

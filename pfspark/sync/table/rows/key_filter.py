@@ -2,7 +2,8 @@
 
 A join on the encoded key skips nothing, because no file has statistics about it.
 
-The records are stored by the encoded key. Bounds are given as sortable hexadecimal text.
+A filter has its ranges in three forms: encoded keys for the records, SQL literals for the table's columns, and `Bounds` for the
+batches of a first copy.
 """
 
 from __future__ import annotations
@@ -58,7 +59,7 @@ class KeyFilter:
         return rows.join(F.broadcast(wanted), F.expr(f"coalesce({identity.integer_key}, 0) = wanted"), "left_semi")
 
     def of_records(self, records: Relation) -> Relation:
-        """Return the records whose `key` is in one of the ranges."""
+        """Return the records whose `key` is in one of the ranges `texts`, or all records if the filter has no such range."""
         if not self.texts:
             return records
         return records.where(

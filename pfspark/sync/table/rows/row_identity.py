@@ -90,6 +90,7 @@ class RowIdentity:
     @property
     def shortened_values(self) -> str:
         """SQL for a row as text for people, such as `id=7, note=The start of a long va...`, which may lack the last columns."""
+        # Each column takes at least the characters of `, a=`, so those beyond the slice could never be shown.
         parts = (
             f"concat({literal(each.name + '=')}, coalesce({_shortened(_for_people(value, each.dataType), _VALUE_CHARS)}, 'null'))"
             for value, each in [*zip(self._values, self.schema, strict=True)][: _SHOWN_CHARS // len(", a=")]
@@ -192,6 +193,7 @@ def _hash_arguments(value: str, kind: T.DataType, depth: int) -> str:
     """
 
     def of_element(element: str, element_type: T.DataType) -> str:
+        """Return the arguments for an element of an array or a map. The first keeps a null element from being skipped."""
         return f"{element} IS NULL, {_hash_arguments(element, element_type, depth + 1)}"
 
     each = f"element_{depth}"

@@ -63,5 +63,5 @@ def hinted(keys: DataFrame, count: int) -> DataFrame:
 
 
 def for_join(spark: SparkSession, keys: Relation) -> DataFrame:
-    """Return materialized keys as a `hinted` DataFrame."""
+    """Return materialized keys as a DataFrame for one side of a join, with the hint (broadcast or merge) for their number."""
     return hinted(keys.frame(spark), keys.estimated_rows)

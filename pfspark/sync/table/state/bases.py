@@ -62,7 +62,7 @@ class Base(BaseModel, frozen=True):
         return self.wide_reads >= MAX_WIDE_READS
 
     def is_described_by(self, manifest: Manifest) -> bool:
-        """Return whether a manifest is that of this change set, and not of one that has replaced it."""
+        """Return whether a manifest is that of this change set. A rewrite can have its number, but has no `shared` version."""
         return (manifest.writer, manifest.number, manifest.shared) == (self.writer, self.number, self.version)
 
     def after_pass(self, *, listed: Iterable[Manifest], keys: int, read: int, batches: int) -> Base:

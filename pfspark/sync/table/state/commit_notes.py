@@ -46,7 +46,7 @@ class CommitNote(NamedTuple):
 
     @property
     def received(self) -> dict[str, int]:
-        """The cursors of the other writers."""
+        """The `cursors` without the table's own writer, which say how far it has received the changes of other tables."""
         return {each: number for each, number in self.cursors.items() if each != self.writer}
 
     def following(self, marker: str) -> str:

@@ -1,4 +1,4 @@
-"""The parts of a `State`. A step of a pass gets only those that it needs."""
+"""The parts of a `State`. Each stage of a pass gets only those that it needs."""
 
 from __future__ import annotations
 
@@ -35,8 +35,8 @@ class Tally:
         waiting_rows: The waiting keys whose record has a `hash`.
         table_rows: The rows that the table has, including those that wait to be sent. A release that did not count them has
             not sorted its records either.
-        conflicts: The losing versions, unless a release has not counted them.
-        checksum: That of the `row_decisions.counted_hash` of all keys, unless a release has not kept it.
+        conflicts: The losing versions, or None if an earlier release has not counted them.
+        checksum: That of the `row_decisions.counted_hash` of all keys, or None if an earlier release has not kept it.
     """
 
     keys: int = 0
@@ -86,8 +86,8 @@ class TablePosition:
         columns: The portable schema that the table had in it, as JSON.
         key: The names of its key columns.
         marker: The text by which the last write of the sync is found in the table's history.
-        detail: Its properties, unless the pass has changed them.
-        stamp: The `local_files.commit_stamp` of that version.
+        detail: Its properties, or None if the pass has changed them, so that the next one must read them.
+        stamp: A hash of that version's file in the Delta log, or an empty string if it could not be read without Spark.
         written: The version that has the `marker`, if the pass has made that write.
         padded_columns: Its `TableView.padded_columns`, unless an earlier release has left the state.
         removed_edits: The versions before and after each series of unsent edits that a rejection must still bring back.

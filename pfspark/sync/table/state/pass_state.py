@@ -1,6 +1,9 @@
 """The state that a pass leaves behind, and the transitions from one state to the next.
 
 Only the methods here derive one state from another. `stored_states` has its JSON.
+
+"This state" in a result has the same step. "The next state", or one that "follows", has a new step. To keep the files of records
+few, the records of recent steps are *merged* from time to time: the latest of each key is copied to a new step.
 """
 
 from __future__ import annotations
@@ -52,7 +55,7 @@ class State:
     Attributes:
         step: The number under which the pass has appended its records.
         first_step: The step from which records count.
-        merged_after: The step after which records are merged.
+        merged_after: The last step that the next merge leaves alone. It copies only the records of later steps.
         intention: The write to the table that the pass was about to make, if any.
         confirms: The step of the intended state that this one confirms. It counts only while that step's rows exist.
         base: The first copy whose batches stand in for the records of its keys, until these get others.
@@ -89,7 +92,10 @@ class State:
         return not (has_unsent or self.table.has_hidden_edits or self.is_in_doubt)
 
     def continuing(self, last: State | None, records: int) -> State:
-        """Return this new state, in which the records of the `last` state still count. Its pass adds this many `records`."""
+        """Return this new state, in which the records of the `last` state still count. Its pass adds this many `records`.
+
+        If `last` is None, only the records from this step on count.
+        """
         if last is None:
             state = replace(self, first_step=self.step, merged_after=self.step - 1)
         else:
@@ -106,7 +112,7 @@ class State:
         return replace(self, base=base)
 
     def needs_only(self, change_sets: Iterable[Manifest]) -> bool:
-        """Return whether the records can be read from these change sets alone: they have no base, or it is one of them."""
+        """Return whether the records depend on no change set other than these: the state has no base, or it is one of them."""
         return self.base is None or any(map(self.base.is_described_by, change_sets))
 
     def _left_out_of_merges(self) -> State:
@@ -153,7 +159,11 @@ class State:
         return replace(self, layout=replace(self.layout, pending_layout=layout))
 
     def about_to_alter(self, inherited: Mapping[str, str], changes: Mapping[str, str]) -> State:
-        """Return this state with the note that the sync is about to give some parts of the layout these digests."""
+        """Return the state to store before ALTER statements, by which a later pass tells their effects from a user's changes.
+
+        `inherited` has the digest of each layout part that the table has got from its source so far, and `changes` the digests
+        that the statements are to give some parts. Without any `changes`, no statement is pending.
+        """
         return replace(self, layout=replace(self.layout, inherited={**inherited}, altering={**changes}))
 
     def with_unsent_layout(self) -> State:
@@ -161,7 +171,7 @@ class State:
         return replace(self, layout=replace(self.layout, has_unsent_layout=True))
 
     def revisiting_waiting_keys(self) -> State:
-        """Return a state whose result no pass can repeat, so that the next one looks at all waiting keys again."""
+        """Return this state with an empty digest of `options`. That matches no pass, so the next retries all waiting keys."""
         return replace(self, summary=replace(self.summary, options=""))
 
     def intending(self, intention: Intention, marker: str) -> State:
@@ -181,12 +191,18 @@ class State:
         return replace(self, intention=replace(self.intention, is_made=True))
 
     def confirmed(self, write: Commit, *, detail: Detail | None, has_hidden_edits: bool) -> State:
-        """Return the state that follows this intended one once its `write` has been checked."""
+        """Return the state that follows this intended one once its `write` has been checked, and that needs no marker to count.
+
+        `detail` and `has_hidden_edits` replace these fields of its `TablePosition`.
+        """
         written = replace(self.table, written=write.version, detail=detail, has_hidden_edits=has_hidden_edits)
         return replace(self._next(), confirms=self.step, intention=None, table=written)
 
     def with_altered_rows(self, tally: Tally) -> State:
-        """Return this state with a `tally` that counts the rows which its write has altered. The next pass reports them."""
+        """Return this state after its write has stored some rows with other values than intended.
+
+        The new `tally` counts them as waiting keys, which the next pass looks at and reports.
+        """
         return replace(self, tally=tally).revisiting_waiting_keys()
 
     def with_damaged_rows(self, tally: Tally) -> State:
@@ -234,13 +250,17 @@ class State:
         return self._next()._with_merged(records, stored=self.tally.stored - self.tally.recent + records)
 
     def retired(self, drop: Generation, *, incarnation: int, after_step: int) -> State:
-        """Return a state without records that only identifies this table, whose replication has ended with a `drop`."""
+        """Return a state without records that only identifies this table, whose replication has ended with a `drop`.
+
+        `after_step` is the highest stored step. The new `first_step` lies above it, so that no stored record counts any more.
+        """
         step, last = next_step(after_step), self.table
         table = TablePosition(key=last.key, columns=last.columns, table_id=last.table_id, commit=last.commit, stamp=last.stamp)
         folder = FolderPosition(generation=drop, writer=self.folder.writer, incarnation=incarnation)
         return State(table=table, folder=folder, step=step, first_step=step, merged_after=step - 1)
 
     def _next(self) -> State:
+        """Return a copy of this state under a new step, which confirms no intended one."""
         return replace(self, step=next_step(self.step), confirms=None)
 
 

@@ -103,7 +103,7 @@ class Records:
         return self._with_implied(stored, state, read, keys), state.with_base(base)
 
     def need_any_of(self, writers: Collection[str]) -> bool:
-        """Return whether the records of the last state are derived from a change set of one of these writers."""
+        """Return whether the last state has a base from one of these writers, whose batches its records then need."""
         return any(each.base and each.base.writer in writers for each in self.states[:1])
 
     def _base_batches(self, state: State | None) -> dict[str, Digest]:
@@ -131,7 +131,8 @@ class Records:
     def stored_in(self, state: State | None) -> Relation:
         """Return the stored records that count for a state, from its `first_step` to its `step`, including superseded ones.
 
-        Those that a base implies are left out. Only a stored record can have a conflict, or wait to be sent or written.
+        Those that a base implies are left out. Only a stored record can have a conflict, or wait to be sent or written. The
+        result is empty if `state` is None, as before the first pass.
         """
         if state is None or not state.tally.keys:
             return Relation.empty(schema_of(TABLE_RECORDS))
@@ -149,6 +150,7 @@ class Records:
 
     def append(self, state: State, records: Relation | None = None, batches: Mapping[str, Digest] | None = None) -> None:
         """Append a state in one commit with any new `records`, or with the list of the `batches` of its new base."""
+        # The stamp is the columns that all rows of this commit share.
         stamp = {"pair": self.pair, "step": state.step, "at": datetime.now(UTC)}
         # A base's batches are listed under the pair with a suffix, with a body's hash as `key` and its description as `state`.
         of_base = (
@@ -213,7 +215,8 @@ class Records:
     def store_implied(self, *, is_forced: bool = False) -> None:
         """Store the records that the last state's base implies, and delete all earlier ones, so that none needs its batches.
 
-        If it `is_forced`, the records of a state without a base are rewritten too, which leaves no earlier state.
+        Without a base, only the rows before its `first_step` are deleted, unless it `is_forced`. The records are then rewritten
+        all the same, which removes every earlier state, with any row values that its notices quote.
         """
         state = self.states[0]
         self._delete(f"step < {(self._rewrite(state) if state.base or is_forced else state).first_step}")

@@ -39,14 +39,16 @@ def from_json(text: str) -> State:
 
 
 def _completed(stored: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the fields of a stored state, with those that its release did not have derived from their predecessors."""
+    """Return the fields of a stored state. Those that its release did not have yet are derived from the ones that it had."""
     fields = {"writer": stored.get("writer_beside_base"), **stored}
     if "unsent_rebuild" not in stored and stored.get("overwritten_at"):
         fields["unsent_rebuild"] = {"micros": stored["overwritten_at"]}
+    # Earlier releases store only `is_intended`. Without checksums, the write is checked by comparing the rows.
     unchecked_write = {"after": 0, "added": None, "removed": None}
     fields["intention"] = (stored.get("intention") or unchecked_write) if stored.get("is_intended") else None
     if stored.get("confirms") and stored.get("commit") and stored.get("written") is None:
         fields["written"] = stored["commit"]["version"]
+    # For a hold whose number of rows was not stored, 0 means unknown.
     fields["rows_before_hold"] = dict.fromkeys(stored.get("held", ()), 0) | stored.get("rows_before_hold", {})
     if "notice_kinds" not in stored:
         of_rows, of_layout = stored.get("notices", []), stored.get("layout_notices", [])
