@@ -1,7 +1,8 @@
 """Compare the checksum of a table with those that the other sites have recorded after applying the same changes.
 
-This reads their lakes, but no table. It finds that two tables have parted whatever the cause, as long as their passes have seen
-the rows. A difference stays on record until a comparison finds none, or until a table is repaired or verified.
+This reads their lakes, but no table. It finds that two tables have different rows whatever the cause, as long as their passes
+have seen the rows. Such a finding is a *difference*. It is kept in the table's health until a comparison finds none, or until a
+table is repaired or verified. Its `writers` are those of this table and of the other one, and a repair gives a table a new one.
 """
 
 from __future__ import annotations
@@ -27,12 +28,12 @@ class CrossCheck:
     """What the other stores have recorded about their tables. Each lake is read once, when a table first needs it."""
 
     def __init__(self, store: AnyStore, *, is_watching: bool) -> None:
-        """A sync that `is_watching` waits only briefly for a silent peer."""
+        """Prepare the checks for the tables of a `store`. A sync that `is_watching` waits only briefly for a silent peer."""
         self._store, self._is_watching, self._lock = store, is_watching, Lock()
         self._by_store: dict[str, Tables | None] | None = None
 
     def check(self, health: Health, facts: TableFacts, folder: Folder, commands: Commands) -> TableFacts:
-        """Return a table's `facts` with the sites from whose tables it now differs.
+        """Return a table's `facts` with new `differences`: one for each site from whose table it now differs.
 
         Two checksums are compared only if both tables have applied the same changes. Otherwise, or if the other lake cannot be
         read, a known difference stands until this table is repaired (which gives it a new writer) or verified.
@@ -68,6 +69,7 @@ class CrossCheck:
 
 
 def _tables_of(syncs: list[Health]) -> Tables:
+    """Index one store's syncs by the names of their folders. Only tables that have a checksum and are not dropped count."""
     tables = defaultdict[str, list[Health]](list)
     for each in (each for each in syncs if each.table and each.table.sum and not each.table.is_dropped):
         for name in each.folder_names:
@@ -78,8 +80,9 @@ def _tables_of(syncs: list[Health]) -> Tables:
 def _standing(ours: TableSum, earlier: Difference | None, other: Health, store: str, commands: Commands) -> Difference | None:
     """Return the difference that still stands between this table and an `other` one whose checksum cannot be compared now.
 
-    A site whose users keep writing is always ahead, so it relies on what the other site has reported about it (`store`). Without
-    such a report, the `earlier` difference stands until the other table is repaired, or has recorded a later pass.
+    A site whose users keep writing is always ahead, so it relies on what the other site has reported about this one, whose name
+    is `store`. Without such a report, the `earlier` difference stands until the other table is repaired, or has recorded a later
+    pass. Return None if no difference stands.
     """
     assert other.table is not None and other.table.sum is not None
     theirs, reported = other.table.sum, other.table.differences.get(store)

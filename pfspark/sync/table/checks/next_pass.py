@@ -70,7 +70,10 @@ def _not_verifiable(request: Request, cause: str) -> NotVerifiableError:
 
 
 def pending_changes(plan: Plan, options: Options) -> DataFrame:
-    """Return the `row_checks.PENDING` changes of the `next_pass`, given the `options` of the user's calls."""
+    """Return the keys that the `plan` from `next_pass` would still send or write, in the columns `row_checks.PENDING`.
+
+    That plan may send anything, so the `options` of the user's calls say which edits would really be sent.
+    """
     decisions, composed = compose_rows(compare_rows(plan))
     decisions = leave_out_unfit_rows(decisions, composed, plan.observed.table).materialized()
     return row_checks.pending_changes(decisions.rows.node, has_key=bool(plan.columns.key), sends=options.allowed_to_send)

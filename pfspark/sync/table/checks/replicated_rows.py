@@ -29,6 +29,7 @@ def replicated_rows(plan: Plan) -> Relation:
     unapplied = {each.id for each in (*plan.incoming, *plan.arrivals.past_gaps)}
     wanted = (each for each in observed.listing.complete if each.id in unapplied or not each.follows(observed.cursors))
     manifests = sorted((each for each in wanted if each.versions), key=lambda each: each.versions)
+    # A single change set has no contested key. Otherwise the largest comes last, and may be worth keeping out of the shuffle.
     if len(manifests) < 2:
         rows = _live_rows(_open(plan, manifests))
     elif is_bulk(manifests[-1].versions):
@@ -41,6 +42,7 @@ def replicated_rows(plan: Plan) -> Relation:
 
 
 def _open(plan: Plan, manifests: Sequence[Manifest]) -> BatchReader:
+    """Return a reader for the batches of some change sets, which gives their rows the columns of the plan's schema."""
     return open_batches(plan.observed.listing, manifests, plan.columns.schema)
 
 

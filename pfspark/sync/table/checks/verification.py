@@ -134,7 +134,10 @@ def _verify_once(observed: Observation) -> Verification:
 
 @dataclass(frozen=True)
 class _Comparison:
-    """The table's `rows` and `other` ones, both unread, in the columns `c0`, `c1`, ... Each side reads up to `size` rows."""
+    """The table's `rows`, and the `other` ones to compare them with: the replicated rows, or an earlier version of the table.
+
+    Both are unread, and have the columns `c0`, `c1`, ... `size` estimates how many rows the larger side reads.
+    """
 
     plan: Plan
     rows: DataFrame
@@ -150,7 +153,7 @@ class _Comparison:
         return Checksum(rows=found["rows"], hashes=found["hashes"]), buckets
 
     def differing_rows(self, buckets: Relation) -> Relation:
-        """Read both sides, and return the `DIFFERENCES` in some buckets."""
+        """Read both sides, and return the rows of some `buckets` that one has more often than the other, as `DIFFERENCES`."""
         rows, other = (
             row_checks.in_buckets(self._digests(each), buckets=buckets.node, has_key=bool(self.plan.columns.key))
             for each in (self.rows, self.other)
@@ -175,7 +178,7 @@ class _Comparison:
         return names
 
     def _digests(self, values: DataFrame) -> DataFrame:
-        """Return a graph node with the `DIGESTS` of one side."""
+        """Return a graph node with the key, the hash and the digest of each row of one side. `key` is empty if there is none."""
         identity = self.plan.columns.identity
         key, digest = identity.key if self.plan.columns.key else "''", row_digest(identity.schema)
         digests = values.selectExpr(f"{key} AS key", f"{identity.hash} AS hash", f"{digest} AS digest")

@@ -24,8 +24,8 @@ from pfspark.sync.table.checks.verification import Verification
 def record_verifications(store: AnyStore, outcomes: Mapping[str, Verification | PfsparkError | None], began: datetime) -> None:
     """Store the outcome of each verification, given by the ID of its sync, in place of the previous one.
 
-    A difference that was found earlier stays on record until a comparison finds none. An error does not clear it. The
-    outcome for a schema is None if all its tables could be verified.
+    Differing rows that were found earlier stay on record until a comparison finds none. An error does not clear them. The
+    outcome for a schema is None if all its tables could be verified. `began` is the time to record for the outcomes.
     """
     tables = store.tables
     earlier = {row["sync"]: Verified(**row) for row in latest_rows(tables.recent_snapshot(), SYNC_VERIFICATIONS, "sync")}
@@ -34,6 +34,7 @@ def record_verifications(store: AnyStore, outcomes: Mapping[str, Verification | 
     rows = [row for sync, each in outcomes.items() if (row := _next_row(sync, each, earlier.get(sync), at))]
     if not rows:
         return
+    # Without earlier rows, the lake may not have this table yet.
     if not earlier:
         table_creation.add_tables(tables, [SYNC_VERIFICATIONS])
     tables.writer.append(SYNC_VERIFICATIONS, rows_of(SYNC_VERIFICATIONS, [each._asdict() for each in rows]))
@@ -47,7 +48,7 @@ def _next_row(sync: str, outcome: Verification | PfsparkError | None, last: Veri
     """Return the row that records a verification's outcome, or None if the `last` row must stay.
 
     An error never replaces a recorded difference, and "not verifiable yet" replaces no recorded failure. `since` is when the
-    present run of failures began. It is None after a success, or if the table only waits for a pass.
+    unbroken series of failures began. It is None after a success, or if the table only waits for a pass.
     """
     if outcome is None:  # every table of a schema could be verified
         return Verified(sync, None, 0, None, None, at) if last and last.problem else None

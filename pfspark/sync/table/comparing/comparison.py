@@ -33,7 +33,7 @@ class Comparison:
     Attributes:
         checksum: That of the table's rows.
         is_equal: Whether both have the same rows, each as often, and the same columns in any order.
-        removed: The number of the table's rows that have no successor.
+        removed: The number of the table's rows that the replacement would lose, as `compare` counts them.
     """
 
     checksum: Checksum

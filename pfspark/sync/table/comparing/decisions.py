@@ -130,7 +130,10 @@ def compare_rows(plan: Plan) -> Decisions:
 
 
 def decide(subject: Subject, inputs: Inputs, mode: Mode) -> Decisions:
-    """Decide what to send, write and record for each key of the `inputs`, as far as the `mode` allows."""
+    """Decide what to send, write and record for each key of the `inputs`, as far as the `mode` allows.
+
+    A later step that holds or leaves out some changes calls this again, with amended inputs or a narrower mode.
+    """
     evaluator, mode = subject.evaluator, replace(mode, shape=_shape(inputs))
     # Any shape other than GENERAL means that there are no records, and that only one side has rows.
     is_first_copy = mode.shape is not Shape.GENERAL and not subject.tally.keys  # only the first one can replace records
@@ -182,7 +185,10 @@ def _decide_alike(subject: Subject, inputs: Inputs, mode: Mode) -> Decisions | N
 
 
 def _count_unique_rows(subject: Subject, inputs: Inputs) -> int:
-    """Return the number of the table's rows, or 0 if a key may be null or not unique. This reads only the key columns."""
+    """Return the number of the table's rows, or 0 if a key may be null or not unique, which rules out `_decide_alike`.
+
+    This reads only the key columns.
+    """
     table, evaluator = subject.table, subject.evaluator
     assert table is not None
     # The rows of a table without a key get generated keys, which are always unique.
@@ -217,6 +223,7 @@ def _doubt_about_feed(decisions: Decisions) -> str | None:
 def _initial_mode(plan: Plan, inputs: Inputs) -> Mode:
     """Translate the user's options into what the pass may send and write, before any limit on deletions narrows that."""
     options = plan.observed.options
+    # A reset merges both sides, so it deletes rows on neither.
     allowed = Allowed.ROWS_AND_DELETIONS if options.delete and not options.reset else Allowed.ROWS
     return Mode(
         situation=plan.situation,

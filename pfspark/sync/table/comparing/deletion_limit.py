@@ -44,7 +44,8 @@ class Limit(NamedTuple):
     Attributes:
         rows: The option `max_delete`.
         rebuild: The unsent rebuild or overwrite of the table, if any. `receives_rebuild` is whether it applies another site's.
-        rows_before_hold: For each direction that an earlier pass has held, the table's number of rows when that hold began.
+        rows_before_hold: For each direction that an earlier pass has held, the table's number of rows when that hold began,
+            or 0 if an earlier release has not recorded it.
         path: The path of the folder, under which held deletions are listed.
         damage: Any loss of the table's rows, which is never sent without an approval.
     """
@@ -122,6 +123,8 @@ def limit_deletions(decisions: Decisions, limit: Limit, holds: Holds) -> tuple[D
     if rebuild and not rebuild.is_sendable and decisions.mode.sends is not Allowed.NOTHING:
         decisions, held = _sending_nothing(decisions), replace(held, withholds_rows=True)
     sends_deletions = decisions.mode.sends is Allowed.ROWS_AND_DELETIONS
+    # Sent deletions are limited one by one, unless they belong to an `unsent` overwrite,
+    # or were checked as a whole (`is_counted`).
     if rebuild is None or not (rebuild.is_counted or rebuild.unsent):
         decisions, held = _limit_each_deletion(decisions, limit, held, Wait.SEND, holds)
     elif rebuild.unsent and not rebuild.is_counted:
@@ -131,7 +134,13 @@ def limit_deletions(decisions: Decisions, limit: Limit, holds: Holds) -> tuple[D
 
 
 class _Excess(NamedTuple):
-    """Deletions that need a verdict, as `Holds.review` returns them, with the `hold` that describes all of them."""
+    """Deletions that need a verdict.
+
+    Attributes:
+        decisions: Those of the pass, now materialized.
+        reviewed: One row per deletion, as `Holds.review` returns it, with its `verdict` if it has one.
+        hold: The number of these rows, and why they need a verdict.
+    """
 
     decisions: Decisions
     reviewed: Relation
@@ -174,7 +183,10 @@ def _limit_overwrite(decisions: Decisions, limit: Limit, overwrite: UnsentRebuil
 def _find_excess(
     decisions: Decisions, limit: Limit, direction: Wait, holds: Holds, overwrite: UnsentRebuild | None = None
 ) -> _Excess | None:
-    """Return the deletions of a direction that need a verdict, because of the limit, damage or an earlier hold, or else None."""
+    """Return the deletions of a direction that need a verdict, because of the limit, damage or an earlier hold, or else None.
+
+    Given an unsent `overwrite`, the ID of each deletion names it, so that a verdict does not cover another overwrite.
+    """
     evaluator, earlier = decisions.evaluator, holds.current.get(direction)
     count = decisions.totals.deleted_rows if direction is Wait.SEND else decisions.totals.received_deletions
     loss = _loss(decisions, limit, direction, count, earlier)
@@ -185,6 +197,7 @@ def _find_excess(
         return None
     decisions = decisions.materialized()
     if direction is Wait.SEND:
+        # Deletions that users made after the damage are exempt only if nothing but the damage calls for a verdict.
         is_only_damage = not (overwrite or loss.exceeds(limit.rows))
         paired, exempt = NO_KEYS, _exempt_from_sending(decisions, limit.damage if is_only_damage else None)
     else:
@@ -277,7 +290,7 @@ def _loss(decisions: Decisions, limit: Limit, direction: Wait, deletions: int, e
 
     New rows make up for deleted ones in a rebuild, and in a table without a key, where an update is a deletion and an insertion.
     The new rows of a received rebuild do not make up for the deletions of an `earlier` hold, whose rows only this site still has.
-    While deletions are held, the size is the one at which the hold began.
+    While deletions are held, the size is the one at which the hold began. If that is unknown (0), it is at most `deletions`.
     """
     totals = decisions.totals
     if direction is Wait.SEND:
@@ -329,7 +342,7 @@ def _deletions(
 
 @rule("limited bigint, were_held bigint")
 def _totals(reviewed: DataFrame) -> DataFrame:
-    """Count the deletions that no other site has approved (`limited`), and those of them that were held before."""
+    """Count the deletions that are not exempt from the limit (`limited`), and those of them that were held before."""
     return reviewed.where("not is_exempt").agg(F.count("*").alias("limited"), F.count_if("was_held").alias("were_held"))
 
 

@@ -35,8 +35,10 @@ def may_have_updated(observed: Observation, *, has_new_rows: bool) -> bool:
 def review_updates(plan: Plan, decisions: Decisions, holds: Holds) -> Review | None:
     """Hold the incoming changes if they would double rows that two sites have updated. Return None if they may be written."""
     observed, totals, incoming = plan.observed, decisions.totals, {each.id for each in plan.incoming}
+    # Only a row that two sites have deleted can have been updated twice, and it is doubled only if a new row is written.
     if not (totals.deleted_twice and totals.written):
         return None
+    # The version numbers of each change set whose deletions may be halves of updates, and the table's cursor for its writer.
     ranges = [
         {"writer": each.writer, "above": each.previous, "last": each.number, "applied": observed.cursors.get(each.writer, START)}
         | {"is_incoming": each.id in incoming and each.writer != plan.writer.label}
@@ -56,7 +58,10 @@ def review_updates(plan: Plan, decisions: Decisions, holds: Holds) -> Review | N
 
 @rule(HELD)
 def _as_held(doubled: DataFrame, *, path: str, name: str) -> DataFrame:
-    """Turn keys into entries for `pfspark syncs held`. `name` is the SQL expression that describes a row to the user."""
+    """Turn the keys of the rows that two sites have updated into entries for `pfspark syncs held`.
+
+    `deletion` is the ID to which a verdict applies. `name` is the SQL expression that describes a row to the user.
+    """
     return doubled.select(
         F.concat(F.lit("updates "), "key").alias("deletion"),
         F.lit(MERGE).alias("direction"),

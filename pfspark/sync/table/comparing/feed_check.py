@@ -58,7 +58,7 @@ class FeedSummary:
 
 
 def summarize_feed(evaluator: Evaluator, table: TableView, feed: DataFrame, rows: int) -> FeedSummary:
-    """Sum up a table's feed, which has about this many `rows`, with one query."""
+    """Return the checksums and the counts of what a table's feed lists, with one query. `rows` estimates the feed's size."""
     hashed = feed.selectExpr("_commit_version", "_change_type", f"{table.identity().hash} AS hash")
     groups = evaluator.sized_dataframe(Relation(lambda _spark: hashed, estimated_rows=rows)).groupBy(
         F.col("_commit_version").alias("version"),

@@ -25,7 +25,8 @@ def review_first_pass(plan: Plan, decisions: Decisions, holds: Holds) -> Review 
     if not (overwritten or removed or may_double or may_resurrect):
         return None
     assert observed.table is not None
-    # The ID leaves the folder out, because other sites keep changing it. No verdict discards what they have written.
+    # The entry's ID depends only on this table's rows, because other sites keep changing the folder, which would void a verdict.
+    # No verdict discards what they have written.
     entry = verdicts.single_entry(observed, MERGE, f"first pass {verdicts.id_of_rows(observed.table)}", "the whole table")
     subject = (
         f"its first pass, which would overwrite {counted(overwritten, 'row')} here, remove {removed:,}, add {added:,}, and send "

@@ -37,8 +37,8 @@ class Inputs:
     """The data from which a pass decides about each key: the table's `rows`, the `incoming` versions and the `records`.
 
     Later steps fill in `targets` (the hashes of rows that were looked up), `approved` (the keys whose deletion may go ahead),
-    `refused` (those that the table cannot take), `discarded` (those whose edits are undone) and `restored` (those whose deletions
-    are).
+    `refused` (those that the table cannot take, or that are too large to send), `discarded` (those whose edits are undone) and
+    `restored` (those whose deletions are undone).
 
     Attributes:
         reader: The incoming change sets.
@@ -108,6 +108,7 @@ def read_inputs(plan: Plan, scope: Scope) -> Inputs:
     incoming = evaluator.run_or_plan(row_versions.by_key(versions.node, are_keys_unique=reader.are_keys_unique))
     multiset = None
     # Get the key and the hash of each row in scope. `packed` has the changed rows if not all rows are compared.
+    # In a table without a key, `scope.rows.removed` means that they include the rows equal to a removed one (see `recount`).
     if packed and scope.rows and scope.rows.removed:
         arguments = {"changed": scope.changed.node, "records": records.node, "versions": versions.node}
         rows = evaluator.run(row_instances.with_recounted_keys(packed.hashes(), **arguments, prefix=plan.new_keys.node))

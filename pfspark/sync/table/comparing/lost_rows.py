@@ -21,7 +21,7 @@ class Damage(NamedTuple):
 
     Attributes:
         is_new: Whether some have gone since the last pass.
-        repaired_at: The version in which a repair has removed the last of these, if one has.
+        repaired_at: The table version of the latest `FSCK REPAIR TABLE` since the last pass, or None if there was none.
     """
 
     is_new: bool
@@ -54,7 +54,7 @@ def deleted_since(damage: Damage, decisions: Decisions) -> Relation:
     """Return the keys that users have certainly deleted after the damage. The decisions must be materialized.
 
     After damage that an earlier pass has found, these are all new deletions. After a new repair, they are the deleted rows that
-    the repaired version still had. Otherwise no deletion is certain.
+    the repaired version still had. Otherwise no deletion is certain, and the result is empty.
     """
     table, key, evaluator = decisions.subject.table, decisions.subject.key, decisions.evaluator
     deleted = row_checks.new_deletions(decisions.rows.node)
@@ -67,6 +67,7 @@ def deleted_since(damage: Damage, decisions: Decisions) -> Relation:
         if key:
             repaired = lazy(table.hashed_rows(key, version), ROWS, table.estimated_rows)
             return evaluator.run(row_checks.with_key_in(deleted, rows=repaired.node))
+        # Without a key, rows are matched by hash: take those that the repaired version had, and the present one lacks.
         repaired, present = (lazy(table.hashes(each), HASHES, table.estimated_rows) for each in (version, None))
         return evaluator.run(row_checks.with_hash_in(deleted, rows=row_instances.added_rows(repaired.node, before=present.node)))
 

@@ -36,7 +36,10 @@ def _is_too_large() -> Column:
 
 @contextmanager
 def checking_sizes(posts: DataFrame) -> Iterator[DataFrame]:
-    """Yield the `posts` of a change set with a size check. Submitting them in the block raises OversizedRowError if it fails."""
+    """Yield the `posts` (the batches of a change set, as items to submit), with a check of the size of each body.
+
+    The check runs only when the block submits them. It raises OversizedRowError if a body is too large.
+    """
     try:
         with suppress_error_logs():
             yield posts.withColumn("body", F.when(_is_too_large(), F.raise_error(_TOO_LARGE)).otherwise(F.col("body")))
@@ -47,7 +50,7 @@ def checking_sizes(posts: DataFrame) -> Iterator[DataFrame]:
 
 
 def leave_out_oversized_rows(decisions: Decisions) -> Decisions:
-    """Encode the rows to send, and decide again without those that are too large."""
+    """Encode the rows to send, only to measure them, and decide again so that those which are too large wait."""
     table, totals = decisions.subject.table, decisions.totals
     if not (table and totals.sent_rows):
         return decisions
@@ -58,7 +61,7 @@ def leave_out_oversized_rows(decisions: Decisions) -> Decisions:
 
 
 def describe_oversized_rows(decisions: Decisions, count: int) -> str:
-    """Name the first few oversized rows, each with its size."""
+    """Return text for a notice that names up to `count` oversized rows, each with its size."""
     table = decisions.subject.table
     assert table is not None
     oversized = decisions.evaluator.sized_dataframe(decisions.rows).where(F.col("edit") == Edit.OVERSIZED)

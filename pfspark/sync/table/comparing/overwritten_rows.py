@@ -29,6 +29,7 @@ def written_by(overwrite: UnsentRebuild, decisions: Decisions) -> Relation | Non
     if (spans := _spans_of_edits(overwrite, table)) is None:
         return None
 
+    # A `version` of None stands for the rows as they were last synchronized, which the records have.
     def hashes(version: int | None) -> DataFrame:
         if version is None:
             return row_checks.written_rows(decisions.inputs.records.node)
@@ -44,10 +45,11 @@ def written_by(overwrite: UnsentRebuild, decisions: Decisions) -> Relation | Non
 
 
 def _spans_of_edits(overwrite: UnsentRebuild, table: TableView) -> list[tuple[int | None, int]] | None:
-    """Return the table versions (before, after) around each run of ordinary edits that surround an unsent overwrite.
+    """Return pairs of table versions (before, after) between which users have edited rows, but not overwritten the table.
 
-    For the edits before the overwrite, `before` is None, which stands for the rows in the records. Return None if the log no
-    longer has the overwrite.
+    There is one pair for each unbroken series of such edits since the first unsent overwrite. If unsent edits may precede that
+    overwrite, they get a pair whose `before` is None, which stands for the rows in the records. Return None if the log no longer
+    has the overwrite.
     """
     first = overwrite.first_version or overwrite.version or 0
     commits = table.with_history_from(first).history.after(first - 1)[::-1]

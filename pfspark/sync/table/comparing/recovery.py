@@ -26,7 +26,7 @@ from pfspark.sync.table.rows.sizing import NO_KEYS, lazy
 from pfspark.sync.table.state.commit_notes import CommitNote
 
 MAX_COMPARED_SPANS = 8
-"""The most series of users' commits for which a table without a feed is read twice each."""
+"""The most `UnsentCommits.spans` whose edits are found without the feed. Each costs two reads of the table."""
 
 
 def without_withdrawn(plan: Plan, records: Relation, versions: Relation) -> Relation:
@@ -62,6 +62,7 @@ def rows_after_unrecorded_pass(plan: Plan, versions: Relation, records: Relation
     if (rows := try_read(read, f"Cannot read version {version} of {table.name.shown}")) is not None:
         return rows
     write = plan.unrecorded_write
+    # The note's cursors describe the rows only if that pass has written every winner, and the folder has all that it applied.
     note = CommitNote.of(write) if write and write.commit.version == version else None
     if not (note and note.is_all_written and plan.observed.listing.has_all_applied(note.received)):
         return None
@@ -105,7 +106,10 @@ def with_proven_versions(
 
 
 def _with_insertions(plan: Plan, versions: Relation) -> DataFrame:
-    """Return the `versions`. For a table without a key, add the pruned insertions that their deletions imply."""
+    """Return the `versions`. For a table without a key, add the insertion of each deleted row, if pruning may have removed it.
+
+    The table may still have had such a row, and could not be matched with the deletion alone.
+    """
     lacks_insertions = not plan.columns.key and any(each.superseded_by is not None for each in plan.incoming)
     return row_instances.with_implied_insertions(versions.node) if lacks_insertions else versions.node
 

@@ -49,7 +49,7 @@ class Replacement:
         table: The table as it is now, with the `current` layout.
         wanted: The layout that it gets.
         omitted: Descriptions of the parts of the source's layout that it may not get.
-        comparison: How its rows differ, or None if a refill cannot read them.
+        comparison: How its rows differ from the replicated ones, or None if a refill cannot read them.
         keeps_rows: Whether it has the replicated rows and columns already, so that they are not written.
     """
 
@@ -182,7 +182,10 @@ def _replacing_store(observed: Observation) -> str:
 
 
 def _is_merged_copy(observed: Observation) -> bool:
-    """Return whether the table is an unedited copy from a superseded folder, all of whose senders now write to this folder."""
+    """Return whether the table is an unedited copy from a superseded folder, all of whose senders now write to this folder.
+
+    Such a table has no rows of its own to lose, so its replacement needs no approval.
+    """
     copied = observed.attempt.unedited_copy
     return (
         copied is not None and is_unedited_copy(observed) and copied.stores <= {each.store for each in observed.listing.complete}
@@ -190,7 +193,7 @@ def _is_merged_copy(observed: Observation) -> bool:
 
 
 def _lost_rows(observed: Observation, decisions: Decisions, table: TableView, held_id: str) -> Relation:
-    """Return one held entry for each row that the replacement would remove, although the source has never given it up.
+    """Return one held entry for each row that the replacement would remove, although the source has never seen its last change.
 
     The deletions of this site's users that it would undo count too. `held_id` is the ID of the generation, which starts the ID of
     each entry.

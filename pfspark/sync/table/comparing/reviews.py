@@ -35,14 +35,19 @@ class Write(Enum):
         return str(Wait.WRITE) if self is Write.REPLACEMENT else MERGE
 
     def among(self, holds: Holds) -> Holds:
-        """Return the part of the `holds` that a review of this write replaces: all for a replacement, or else those of merges."""
+        """Return the `holds` that a review of this write reads and updates.
+
+        A replacement concerns all of them. The other writes concern only the direction `MERGE`, so held deletions stay held.
+        """
         return holds if self is Write.REPLACEMENT else holds.of_merging()
 
 
 class Review(NamedTuple):
-    """Why a `write` does not go ahead: it waits for a verdict, as the notice `hold` says, or else it is rejected.
+    """Why a `write` does not go ahead.
 
-    `entries` are those that must still be listed as held, and `subject` describes them.
+    Attributes:
+        hold: The notice that it waits for a verdict, or None if it is rejected.
+        entries: The changes to list as held, which `subject` describes. None if it is rejected, or they are listed already.
     """
 
     write: Write
@@ -52,7 +57,7 @@ class Review(NamedTuple):
 
 
 def write_to_review(plan: Plan) -> Write | None:
-    """Return the kind of review that a pass may need. A repair needs none, because the user has chosen it."""
+    """Return the kind of write that this pass may have to hold, or None. A repair is never held: the user has chosen it."""
     observed = plan.observed
     if observed.action is Action.REPLACE:
         return Write.REPLACEMENT
@@ -98,7 +103,7 @@ def _can_reject(observed: Observation, write: Write, holds: Holds) -> bool:
 
 
 def _notice(observed: Observation, write: Write, subject: str, entries: int) -> Notice:
-    """Return the message that a write waits for a verdict, with the repairs that end the hold too."""
+    """Return the notice that a write waits for a verdict on this many `entries`, with any other commands that end the hold."""
     commands, repairs = observed.request.commands, []
     if write is Write.FIRST_PASS:
         repairs.append(f"To discard its rows instead, and take the replicated ones, {commands.repeat('--refill')}")

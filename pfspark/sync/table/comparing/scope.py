@@ -30,7 +30,8 @@ class Scope:
             rows are compared, they only supply the times of commits.
         is_full: Whether all rows are compared.
         has_waiting_keys: Whether it includes the keys that earlier passes could not send or write.
-        rows: For a table without a key, the rows that users have changed, unread. `changed` then still lacks their keys.
+        rows: For a table without a key, the rows that users have changed, unread. `changed` then still lacks their keys. It is
+            None if the table has a key, users have changed nothing, or all rows are compared.
     """
 
     changed: Relation
@@ -101,7 +102,7 @@ def _is_cheaper_than_scan(plan: Plan, table: TableView) -> bool:
 
 
 def unless_unreadable(table: TableView, read: Callable[[], T]) -> T | None:
-    """Return the result of a function that reads the table's changes, or log why that has failed and return None."""
+    """Call `read`, which reads the table's changes. If it fails, log why and return None, so that all rows are compared."""
     return try_read(read, f"Comparing all rows of {table.name.shown}, because its change feed cannot be read")
 
 

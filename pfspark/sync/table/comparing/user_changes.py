@@ -83,8 +83,12 @@ def changed_rows(observed: Observation, table: TableView) -> ChangedRows | None:
 
 
 def changed_keys(observed: Observation, table: TableView, key: Sequence[str], commits: Sequence[LoggedCommit]) -> Relation | None:
-    """Return each key that the `commits` have changed, with its last commit and its old and new hash, or None if unsure."""
+    """Return each key that the `commits` have changed, with its last commit and its old and new hash.
+
+    Return None if neither the feed nor appended files show the changes, or if the feed may have left out a key.
+    """
     evaluator, count = observed.lookup.evaluator, _changed_count(observed, table, commits)
+    # A table without a feed still shows its plain appends, whose data files then stand in for the feed.
     files = None if table.has_feed else _appended_files(table, commits)
     if (feed := _as_feed(table, files) if files and files.added else _feed(table, commits)) is None:
         return None
@@ -136,7 +140,7 @@ def _files_of(table: TableView, commits: Sequence[LoggedCommit]) -> FileChanges 
 
 
 def _appended_files(table: TableView, commits: Sequence[LoggedCommit]) -> FileChanges | None:
-    """Return the data files of some commits, if these have only added files and they can be read by name."""
+    """Return the data files that some commits have appended, or None if one may have done more, or the files cannot be read."""
     if not all(each.only_adds_rows for each in commits):
         return None
     files = _files_of(table, commits)

@@ -92,6 +92,7 @@ def outgoing_versions(decisions: Decisions) -> DataFrame:
     sent = row_decisions.sent_versions(decisions.rows.frame(spark), settings=decisions.inputs.settings.frame(spark))
     deletions = sent.where("hash is null").selectExpr("*", *_key_values(identity))
     parts = [_with_values(decisions, table, sent)] if totals.sent_rows else []
+    # If nothing is sent, the empty `deletions` still supply the columns of the result.
     parts += [deletions] if totals.sent_deletions or not parts else []
     return union_all(*parts).withColumn("lacks", F.lit(None).cast("array<string>"))
 
@@ -163,7 +164,7 @@ def _removed_rows(decisions: Decisions) -> DataFrame:
 
 
 def _with_action(decisions: Decisions, action: RowAction) -> DataFrame:
-    """Return the materialized decisions for one action, each with the hash of the row that the table is `expected` to have."""
+    """Return the decisions for one action, which must be materialized. `expected` is the hash of the table's present row."""
     rows = decisions.rows.frame(decisions.evaluator.spark)
     return rows.where(F.col("action") == action).withColumnRenamed("current", "expected")
 
@@ -190,5 +191,5 @@ def _targets(needy: DataFrame, *, composed: DataFrame) -> DataFrame:
 
 @rule("origin string, first bigint, last bigint")
 def _spans(heads: DataFrame) -> DataFrame:
-    """Return the lowest and the highest version number that the `heads` have for each writer."""
+    """Return the lowest (`first`) and the highest (`last`) version number that the `heads` have for each writer (`origin`)."""
     return heads.groupBy("origin").agg(F.min("cn").alias("first"), F.max("cn").alias("last"))

@@ -24,7 +24,8 @@ _DEFINITION = re.compile(rb'(?m)^\{"(?:metaData|protocol|domainMetadata)":')
 def yielding_to_others(table: UserTable, marker: str | None = None) -> Iterator[None]:
     """Watch a local table's log while the block commits, so that the sync does not replace another process's commit.
 
-    The block's own commit is recognized by its `marker`. Without one, the block must run only ALTER statements.
+    The block's own commit is recognized by its `marker`. Without one, the block must run only ALTER statements. Nothing is
+    watched unless this process runs on Linux and can see the log's directory.
 
     Raises:
         TableChangedError: If the two have collided. The other commit stands.

@@ -57,7 +57,8 @@ class Violation(NamedTuple):
 
     Attributes:
         finding: A clause that says so.
-        session_cause: A sentence without its period, if the row may satisfy it under the settings of another session.
+        session_cause: A sentence, without its period, that names this session's settings if the row may satisfy the constraint
+            under others. It is None if the settings cannot be the cause.
     """
 
     constraint: Constraint
@@ -170,7 +171,10 @@ def find_refusal(table: UserTable, rows: DataFrame, schema: T.StructType, key: S
 
 
 def refusal(name: TableName, violation: Violation, *, is_own_row: bool = False) -> RefusedError:
-    """Return the error for a violated constraint, with the remedies that apply to it."""
+    """Return the error for a violated constraint, with the remedies that apply to it.
+
+    `is_own_row` says that the violating row is in the table already, rather than among those to be written.
+    """
     constraint, finding, session_cause = violation
     event = "cannot be written, because Delta also checks its present rows" if is_own_row else "refuses a row of another site"
     message = f"Table {name.shown} {event}: {finding}. {f'{session_cause}. ' if session_cause else ''}The table is unchanged."

@@ -19,7 +19,7 @@ from pfspark.sync.table.delta.writes import ROWS_PER_FILE, Writes
 from pfspark.sync.table.rows import columns
 
 _UNIFORM = "delta.universalformat."
-"""CREATE TABLE accepts these properties even if Spark lacks the converter, and every write then fails. ALTER TABLE checks."""
+"""The prefix, in lower case, of the properties that turn on UniForm."""
 
 
 def create_empty(spark: SparkSession, name: TableName, schema: StructType, wanted: Layout, creator: str) -> list[str]:
@@ -48,7 +48,9 @@ def create_empty(spark: SparkSession, name: TableName, schema: StructType, wante
 def _from_richest_to_plainest(layout: Layout) -> list[Layout]:
     """Return ever plainer variants of a layout, with which CREATE TABLE is tried until one succeeds.
 
-    ALTER statements then add the rest one by one, so that the part which this Spark refuses can be named.
+    ALTER statements then add the rest one by one, so that the part which this Spark refuses can be named. Even the richest
+    variant omits the UniForm properties: CREATE TABLE accepts them although Spark may lack the converter, and every write would
+    then fail, whereas ALTER TABLE refuses them.
     """
     # `parts` has each setting under a key such as `property NAME`, `is_required COLUMN` or `arrangement` (the partitioning or
     # clustering). The `fixed` ones are those that only CREATE TABLE can set.
@@ -98,7 +100,7 @@ def _column_definition(name: str, schema: StructType, of_table: Layout) -> str:
 
 def create_filled(name: TableName, writes: Writes) -> None:
     """Create a table with its rows. It gets a change feed, unless the name of a column prevents that."""
-    # Delta logs the properties of a new table, but not its `userMetadata`.
+    # The marker goes into `CREATED_BY`, because Delta logs the properties of a new table, but not its `userMetadata`.
     writer = writes.in_key_order().named(writes.schema).writeTo(name.sql).using("delta").tableProperty(CREATED_BY, writes.marker)
     writer = writer.option("maxRecordsPerFile", str(ROWS_PER_FILE))
     if schema_changes.needs_column_mapping(writes.schema):

@@ -72,7 +72,10 @@ def changed_files(table: UserTable, versions: Collection[int]) -> FileChanges | 
 
 
 def _stored_schema(table: UserTable) -> StructType | None:
-    """Return the portable schema with the names that the files have, or None if these are unknown."""
+    """Return the portable schema with the names that the files have. Under column mapping, only the log has these names.
+
+    Return None if the log cannot be read or lacks a column, or if the mapping is by ID rather than by name.
+    """
     if not table.has_column_mapping:
         return table.schema
     if table.detail.properties[COLUMN_MAPPING].lower() != "name" or (logged := log_files.logged_schema(table)) is None:
@@ -127,7 +130,8 @@ def read_files(table: UserTable, files: Sequence[DataFile], in_files: StructType
     """Read some Parquet files of the table directly, and return their rows in the columns `c0`, `c1`, ...
 
     `in_files` is the table's schema with the names that the files have. With `locates`, each row also has its file's `path` and
-    `version`, and its `row_index`. That costs several times as much as reading the rows.
+    `version`, and its `row_index`. That costs several times as much as reading the rows. The rows of a partitioned table have
+    these columns even without `locates`: only the log has their partition values, so each row must be joined with its file.
     """
     partitioned = {each.lower() for each in table.detail.partition_columns}
     stored = StructType(

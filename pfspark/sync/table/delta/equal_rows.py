@@ -28,7 +28,8 @@ MAX_BOUNDS = 8
 def rows_like(evaluator: Evaluator, table: TableView, listed: Relation) -> tuple[Relation, bool]:
     """Find an equal row of the table for each `listed` row. Return those that were found, and whether all were.
 
-    The `estimated_rows` of `listed` must be exact.
+    A row that is listed twice needs two equal ones. The `estimated_rows` of `listed` must be exact, because it is compared with
+    the number found.
     """
     identity, count = table.identity(), listed.estimated_rows
     hashes = lazy(listed.frame(table.spark).selectExpr(f"{identity.hash} AS hash"), HASHES, count)

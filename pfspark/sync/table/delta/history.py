@@ -231,7 +231,7 @@ class History:
         return found is not None and found.micros == commit.micros and not found.has_other_content(commit)
 
     def marked(self, marker: str | None) -> LoggedCommit | None:
-        """Return the sync's commit that has a marker, or None if there is none."""
+        """Return the commit that has this `marker`, or None if there is no such commit or `marker` is None."""
         return next((each for each in self.commits if marker and each.marker == marker), None)
 
     def match(self, commit: Commit) -> Match:
@@ -272,7 +272,7 @@ def read_histories(spark: SparkSession, tables: Sequence[str], count: int = RECE
 
 
 def _parsed(rows: Sequence[Mapping[str, Any]], count: int) -> History:
-    """Return the history in one table's `_summarized` rows, of which up to `count` were requested."""
+    """Build a `History` from one table's `_summarized` rows. Fewer than the requested `count` mean that it is whole."""
     commits = [
         LoggedCommit(
             commit=Commit(version=row["version"], micros=row["micros"], digest=row["digest"]),
@@ -293,7 +293,7 @@ def _parsed(rows: Sequence[Mapping[str, Any]], count: int) -> History:
 
 
 def _summarized(history: DataFrame) -> DataFrame:
-    """Return results of `DESCRIBE HISTORY` in flat columns, with the `position` that identifies each table."""
+    """Reduce results of `DESCRIBE HISTORY` to the fields of `LoggedCommit`, and the `position` that identifies each table."""
 
     def metric(name: str) -> str:
         return f"try_cast(try_element_at(operationMetrics, '{name}') AS BIGINT)"

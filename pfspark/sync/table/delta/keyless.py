@@ -23,7 +23,7 @@ from pfspark.sync.table.rows.sizing import for_join, hinted, lazy
 
 @dataclass(frozen=True)
 class NewKeys:
-    """Names the instances that a `writer` inserts in the change set with a `number`."""
+    """Generates the keys of the rows that a `writer` inserts in its change set with this `number`."""
 
     writer: str
     number: int
@@ -93,7 +93,10 @@ def read_multiset(evaluator: Evaluator, table: TableView, new_keys: NewKeys, ver
 def pack_appended(
     evaluator: Evaluator, table: TableView, appended: Relation, new_keys: NewKeys, rows_read: int = 0
 ) -> PackedRows:
-    """Give each row that users have appended a new key, and materialize the rows so that they are read only once."""
+    """Give each row that users have appended a new key, and materialize the rows so that they are read only once.
+
+    `rows_read` estimates how many rows Spark scans to produce them. With 0, it scans only the `appended` ones.
+    """
     identity, count = table.identity(), appended.estimated_rows
     rows = row_instances.with_positions(appended.frame(table.spark).withColumn("hash", F.expr(identity.hash)))
     return pack(evaluator, new_keys.add_to(rows), identity, count=count, rows_read=max(count, rows_read))

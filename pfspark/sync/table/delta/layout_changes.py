@@ -31,7 +31,10 @@ COLUMN_DEFAULTS = {"delta.feature.allowColumnDefaults": "supported"}
 
 
 class LayoutChange(NamedTuple):
-    """The `clauses` of ALTER TABLE that change one of the `Layout.parts`. `subject` describes their result."""
+    """The `clauses` of ALTER TABLE that change one of the `Layout.parts`. `subject` describes their result.
+
+    If they fail, any `fallback` clauses are tried, which add a CHECK constraint as a stand-in for NOT NULL.
+    """
 
     part: str
     subject: str
@@ -76,7 +79,7 @@ def without_restrictions(table: UserTable, current: Layout, wanted: Layout) -> I
 
 
 def apply_layout(table: UserTable, wanted: Layout, schema: StructType) -> list[str]:
-    """Give a table a layout, and the order of columns that a portable schema has. Repeating this changes nothing.
+    """Give a table the `wanted` layout, and put its columns in the order of `schema`. Repeating this changes nothing.
 
     Returns:
         A description of each part that the table still lacks, with the cause and any statement that would add it.

@@ -72,7 +72,10 @@ def _latest_schema(actions: DataFrame, version: int) -> str | None:
 
 
 def logged_times(table: UserTable, versions: Sequence[int]) -> dict[int, int]:
-    """Return the time in microseconds that the writer of each of some commits has logged, as far as that can be read."""
+    """Return, by version, the time in microseconds that each commit's file states. It is empty if the files cannot be read.
+
+    That time comes from the clock of the committing process, and Delta does not adjust it as it does those of a history.
+    """
 
     def read() -> dict[int, int]:
         paths = [path_in_log(table, f"{each:020}.json") for each in versions]

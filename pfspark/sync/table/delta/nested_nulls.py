@@ -15,7 +15,10 @@ from pfspark.sync.table.rows import columns
 
 
 class Requirement(NamedTuple):
-    """A column or a part of one that must not be null, and the SQL `condition` for a row that satisfies this."""
+    """A column or a part of one that must not be null, and the SQL `condition` for a row that satisfies this.
+
+    It `is_in_collection` if it lies within an array or a map, where ALTER TABLE cannot drop the requirement.
+    """
 
     path: columns.Path
     condition: str
@@ -28,6 +31,7 @@ def requirements(field: T.StructField, value: str) -> Iterator[Requirement]:
 
 
 def _requirements(path: columns.Path, value: str, kind: T.DataType, *, is_nullable: bool) -> Iterator[Requirement]:
+    """Yield the NOT NULL requirements of the part of a column at `path`, and of all within it. `value` is SQL for that part."""
     if not is_nullable:
         yield Requirement(path, f"{value} IS NOT NULL", is_in_collection=False)
     if isinstance(kind, T.StructType):  # Delta refuses a null struct that has a required field
@@ -51,7 +55,7 @@ def _of_elements(path: columns.Path, array: str, kind: T.DataType, *, is_nullabl
 def as_declared(value: str, declared: T.DataType, depth: int = 0) -> str:
     """Return SQL that marks the parts of a `value` as NOT NULL where its `declared` type does, as a MERGE requires.
 
-    The SQL raises an error if such a part is null.
+    The SQL raises an error if such a part is null. `depth` keeps the variables of nested lambda functions apart.
     """
     if not any(_requirements((), value, declared, is_nullable=True)):
         return value

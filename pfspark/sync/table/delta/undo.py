@@ -19,7 +19,7 @@ GRACE = timedelta(days=2)
 
 
 def restore_statements(table: UserTable, commit: Commit) -> str:
-    """Return the SQL that restores a version.
+    """Return the SQL with which a user can restore the table to the version of `commit`, for at least the time `GRACE`.
 
     Delta refuses a version whose commit is older than the table's retention, even if it was the latest a moment ago and all its
     files exist. The retention is then raised first, and the RESTORE brings the earlier one back.

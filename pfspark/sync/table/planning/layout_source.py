@@ -69,6 +69,7 @@ def last_own_announcement(observed: Observation, writer: Writer) -> Manifest | N
 
 def may_have_unsent_layout(observed: Observation) -> bool:
     """Return whether the table's layout may have changed since a pass has compared it with the announced one."""
+    # `has_unsent_layout` is None if no pass has compared them, so only False shows that they were equal.
     is_compared = observed.state is not None and observed.state.layout.has_unsent_layout is False and observed.has_all_commits
     return not is_compared or any(each.may_change_layout for each in observed.new_commits)
 
@@ -116,4 +117,5 @@ def inherited_digests(observed: Observation, current: Layout) -> dict[str, str]:
     announced = {part for each in complete if each.layout for part in each.layout.digests().items()}
     altered = altered_parts(complete)
     never_altered, shared = announced - altered, altered & current.digests().items()
+    # Both are sets of (part, digest). Sorting makes the choice among several digests of one part repeatable.
     return dict(sorted(never_altered) + sorted(shared))

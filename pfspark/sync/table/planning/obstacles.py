@@ -129,6 +129,9 @@ def _lag(observed: Observation) -> Notice | None:
 
 
 def _waiting_notice(predicate: str, commands: Commands, rows: int = 1) -> Notice:
-    """Return the notice that says why a first pass waits, with the commands to try again or to skip the wait."""
+    """Return the notice that says why a pass waits, with the commands to try again or to skip the wait.
+
+    `predicate` completes a sentence that starts with "the first pass". `rows` is the number of changes that wait, if known.
+    """
     at_once = f"To start at once, which can bring deleted rows back, {commands.retry('--no-wait')}"
     return Notice(f"the first pass {predicate}. Nothing was changed", f"{keep_replicating(commands)}. {at_once}", rows)

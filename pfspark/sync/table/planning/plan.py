@@ -197,7 +197,10 @@ class Plan:
 
     @cached_property
     def is_copy(self) -> bool | None:
-        """Whether the table has its definition from the source. Finding out may read the log, so it is None until needed."""
+        """Whether the table has its definition from the source, or None if that is unknown.
+
+        Finding out may read the log, so that is done only when there is a `layout_to_follow`. The state keeps the answer.
+        """
         table, state = self.observed.table, self.observed.state
         if self.observed.outdated_table:
             return self.observed.action is not Action.ADOPT  # a replaced table becomes a copy, but an adopted one is not written
@@ -262,7 +265,8 @@ def has_work(plan: Plan, holds: Holds) -> bool:
     has_folder_changed = plan.incoming or plan.obsolete_sets or state.summary.searched_sets not in ("", observed.listing.digest)
     has_definition_changed = plan.must_announce or (plan.may_write and plan.columns.missing) or _is_layout_due(plan, state)
     may_release_keys = state.tally.has_waiting_keys and state.summary.options != plan.options_digest
-    holds_whole_table = any(each.subject for each in holds.current.values())  # such a hold is obsolete if there is a plan
+    # Only a hold on the whole table has a `subject`. It may be obsolete by now, so the pass must look at it again.
+    holds_whole_table = any(each.subject for each in holds.current.values())
     have_holds_changed = (
         holds.request or holds_whole_table or {*state.summary.held} != {*holds.current} or _is_announcement_stale(observed)
     )
@@ -274,7 +278,10 @@ def has_work(plan: Plan, holds: Holds) -> bool:
 
 
 def _is_layout_due(plan: Plan, state: State) -> bool:
-    """Return whether a layout is still to be announced or followed. A change that the table has refused is not retried."""
+    """Return whether a layout is still to be announced or followed.
+
+    A change that the table has refused, as the last pass's `layout_notices` show, is no reason to make another pass.
+    """
     observed = plan.observed
     may_announce = observed.options.sends and layout_source.last_own_announcement(observed, plan.writer)
     return bool((state.layout.has_unsent_layout and may_announce) or (plan.layout_to_follow and not state.summary.layout_notices))
@@ -323,7 +330,7 @@ def _combine_columns(observed: Observation, situation: Situation) -> Columns:
 def is_created_by_sync(table: TableView) -> bool:
     """Return whether a sync, rather than a user, has created the table, and so has chosen its properties.
 
-    A table property normally says so. A table at a path may show it only by the sync's tag on its first commit.
+    A table property normally says so. A table at a path may show it only by the sync's marker on its first commit.
     """
     if CREATED_BY in table.detail.properties:
         return True

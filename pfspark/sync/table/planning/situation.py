@@ -53,7 +53,10 @@ class Writer:
         return any(each.follows(cursors) for each in self.change_sets)
 
     def lacks_proof(self, cursors: Mapping[str, int]) -> bool:
-        """Return whether a change set of this writer was pruned before the records had it. Its rows then look like edits."""
+        """Return whether a change set of this writer above the records' `cursors` has been pruned.
+
+        The folder then no longer proves that the table has sent those rows, so they look like new edits.
+        """
         return any(each.superseded_by is not None and each.follows(cursors) for each in self.change_sets)
 
 

@@ -21,7 +21,10 @@ class UnsentCommits(NamedTuple):
 
     @property
     def spans(self) -> list[tuple[int, int]]:
-        """The version ranges that hold these commits and no other change of rows, oldest first, as (version before, last)."""
+        """A pair of table versions (before, after) for each series of these commits that no other change of rows interrupts.
+
+        Comparing the two versions of a pair shows what its commits have changed. The oldest pair comes first.
+        """
         wanted = {each.commit.version for each in self.commits}
         changes = (each.commit.version for each in reversed(self.table.history.commits) if each.changes_rows)
         series = ([*versions] for is_wanted, versions in groupby(changes, wanted.__contains__) if is_wanted)
@@ -37,6 +40,7 @@ def find_unsent_commits(observed: Observation, table: TableView) -> UnsentCommit
     request, listing = observed.request, observed.listing
     table = table.with_history_from(table.commit.version - SEARCHED_COMMITS)
     writes = [each for each in table.history.commits if request.is_own_marker(each.marker, listing.generation)]
+    # The sync's newest writes, back to the last one whose applied versions the folder still has.
     lost_writes = [*takewhile(lambda each: (note := CommitNote.of(each)) and not listing.has_all_applied(note.received), writes)]
     if (sent := _last_sent_version(observed, table, writes)) is None:
         return None
