@@ -48,7 +48,7 @@ class Attempt:
         return replace(self, options=replace(self.options, direction=direction))
 
     def taking_all(self) -> Attempt:
-        """Return an attempt that sends nothing, and needs no permission to remove rows."""
+        """Return this attempt for taking all replicated rows, as in a refill: it only receives, and may remove any local row."""
         return replace(self, options=replace(self.options, direction="receive", delete=True))
 
     def reseeding(self) -> Attempt:

@@ -89,7 +89,10 @@ class Conflicts:
             raise UsageError(f"Invalid condition {condition!r}: {short_cause(error)}. Nothing was changed.") from error
 
     def _described(self, *, with_winners: bool) -> DataFrame:
-        """Return the losers under the names that users see, each with its `SELECTED` columns as a struct."""
+        """Return the losing versions under the column names that users see, optionally with the `WINNER_COLUMNS`.
+
+        The extra column `_SELECTED` is a struct of each loser's identity and hash, which `selected` returns and `listed` drops.
+        """
         spark, values = self.listing.lookup.evaluator.spark, columns.value_names(self.schema)
         losers = self.reader.with_values().join(for_join(spark, self.losers), [*row_versions.IDENTITY], "left_semi")
         selected = F.struct(*row_versions.IDENTITY, "hash").alias(_SELECTED)
@@ -126,6 +129,7 @@ def read_conflicts(lookup: Lookup, org: str, store: str, folder: str, path: str)
     if not listing.sets:
         raise UsageError(f"Folder {path} has no table at {store}. Synchronize one with it, or run rounds until its rows arrive.")
     schema = listing.schema(each.manifest for each in listing.sets)
+    # The versions of one writer supersede each other, so only a folder with several writers needs to be read.
     has_several_writers = len({each.writer for each in listing.complete}) > 1
     reader = open_batches(listing, listing.complete if has_several_writers else (), schema)
     versions = reusable(evaluator, reader.versions())

@@ -138,7 +138,7 @@ def _state_to_complete(ruling: Ruling) -> State | None:
 
 
 def _review(plan: Plan, decisions: Decisions, replacement: Replacement | None, holds: Holds) -> Review | None:
-    """Return why the decisions may not be carried out without a verdict, or None if they may."""
+    """Return why the write as a whole is held or rejected, or None if it may go ahead. Only three kinds need a review."""
     kind = write_to_review(plan)
     if replacement and kind is Write.REPLACEMENT:
         return review_replacement(plan.observed, decisions, replacement, holds)

@@ -76,7 +76,10 @@ class PassLog:
             (self.reports.held if each.kind is Kind.HOLD else self.reports.left_out)(self._path, each.text)
 
     def report_differences(self) -> None:
-        """Report each site whose table differs from this one as a row that was left out, so that the sync does not succeed."""
+        """Report each site whose table has another checksum than this one, although both have applied the same changes.
+
+        Each counts as one row that was left out, so that the sync does not succeed.
+        """
         self.report(*(Notice(each.problem) for each in (self.facts.differences.values() if self.facts else ())))
 
     def health_changes(self) -> dict[str, object]:

@@ -49,6 +49,7 @@ def run_pass(attempt: Attempt, supervisor: Supervisor, observed: Observation | N
     `observed` is what the caller has just read about both sides, if anything. It saves the first attempt from reading that again.
     """
     store, shown = attempt.request.store, attempt.request.name.shown
+    # The iterator yields `observed` only once, so that each later attempt observes both sides again.
     failures, unused_observation = 0, iter([observed])
     for _ in range(MAX_STARTS):
         try:

@@ -143,7 +143,7 @@ def stop_write(plan: Plan, review: Review, supervisor: Supervisor) -> Next:
         return Next.ONLY_SENDING if plan.situation is Situation.ROUTINE and observed.options.sends else Next.NOTHING
     if review.write is not Write.FIRST_PASS:
         return Next.AFTER_REJECTION
-    holds.of_merging().replace()
+    holds.of_merging().replace()  # with no entries, which ends the hold on the first pass
     log.is_declined = True
     choices = observed.request.commands.choices().removesuffix(".")
     return report([Notice("its first pass was rejected, so it is not replicated", choices)], supervisor)
@@ -161,6 +161,7 @@ def exchange_rows(exchange: Exchange, supervisor: Supervisor) -> Next:
     if observed.options.dry_run:
         log.counts.update(pulled=totals.sent_rows, deleted=totals.sent_deletions)
     confirmed = state if observed.options.dry_run else carry_out(exchange, state, supervisor)
+    # If a replacement finds the right rows in the table already, they count as known instead of written.
     kept_rows = totals.written if replacement and replacement.keeps_rows else 0
     log.counts.update(pushed=totals.written - kept_rows, expunged=totals.removed)
     log.counts["conflicts"] += 0 if replacement else totals.new_conflicts  # a replacement finds the earlier ones again

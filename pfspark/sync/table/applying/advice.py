@@ -41,6 +41,7 @@ def advise_feed(plan: Plan) -> None:
 def _was_advised(last: TablePosition) -> bool:
     """Return whether the last pass has advised a feed: it saw a table with a key and no feed, and had not just created it."""
     had_feed = last.detail is not None and last.detail.properties.get(CHANGE_FEED, "").lower() == "true"
+    # `written` is the version that the last pass wrote, so 0 means that it has created the table.
     return bool(last.key) and not had_feed and last.written != 0
 
 

@@ -101,6 +101,7 @@ def compare_versions(table: TableView, records: Records, intended: State, writte
             among=Candidates.PRESENT,
         )
     if not intended.table.key or (read is not None and not reads_earlier):
+        # The earlier versions were not read, or their rows have no keys. The records stand in for both, as if nobody had edited.
         as_read = before = row_checks.written_rows(current) if intended.table.key else row_instances.recorded_rows(current)
     # The records that this pass has stored.
     updated = stored.where(lambda column: column("step") == intended.step).node

@@ -43,9 +43,10 @@ class Due(Enum):
 def schedule(observed: Observation, state: State, sent: int) -> tuple[Due, State]:
     """Decide which compaction should follow a pass that sends `sent` versions, and return it with the state to store.
 
-    If superseded versions are to be pruned, that state's count of the versions since the last such check is reset.
+    If superseded versions are to be pruned, that state's count of the versions since the last such check (`unchecked`) is reset.
     """
     listing = observed.listing
+    # Only the keeper of a change set prunes it, so a store that keeps no versions need not search for superseded ones.
     keeps_versions = sent or any(each.versions and each.keeper == listing.folder.store for each in listing.complete)
     is_check_due = observed.options.sends and keeps_versions and state.tally.unchecked * CHECKS_PER_TURNOVER >= state.tally.rows
     if is_check_due and is_mostly_superseded(listing, state, sent):
@@ -93,6 +94,7 @@ def _prune(store: Store, listing: Listing, state: State) -> bool:
     if not is_mostly_superseded(listing, state):
         return False
     found = pruning.survey(listing, [each for each in listing.complete if not each.follows(state.folder.cursors)])
+    # A span is one change set, or several overlapping ones of a writer, which can only be rewritten together.
     pruning.prune(store, found, spans := [each for each in found.spans if each.is_kept_by(store.name)])
     return bool(spans)
 
@@ -114,7 +116,11 @@ def _by_writer(listing: Listing, position: FolderPosition, store: str) -> list[l
 
 
 def _small_ones(manifests: Sequence[Manifest]) -> Sequence[Manifest]:
-    """Return the change sets to merge. To limit rewrites, skip leading ones that outweigh all later ones (at most half)."""
+    """Return which of a writer's change sets to merge, given oldest first.
+
+    To avoid rewriting large ones again and again, the oldest is skipped as long as it has more versions than all later ones
+    together. At most half are skipped, so that the merge still lowers their number.
+    """
     first = 0
     while first < len(manifests) // 2 and manifests[first].versions > sum(each.versions for each in manifests[first + 1 :]):
         first += 1
@@ -122,7 +128,7 @@ def _small_ones(manifests: Sequence[Manifest]) -> Sequence[Manifest]:
 
 
 def _merge(store: Store, listing: Listing, manifests: Sequence[Manifest], records: Records, state: State) -> None:
-    """Replace consecutive change sets of one writer with a single one that lacks their dominated versions, in one commit."""
+    """Replace consecutive change sets of one writer with a single one that lacks their superseded versions, in one commit."""
     evaluator, complete = listing.lookup.evaluator, [each for each in manifests if each in listing.complete]
     # An incomplete change set that starts earlier has rows that these lack. It may be a rewrite that is still arriving.
     manifests = [each for each in manifests if each.previous >= min(one.previous for one in complete)]
@@ -131,8 +137,8 @@ def _merge(store: Store, listing: Listing, manifests: Sequence[Manifest], record
     versions = materialized(evaluator, reader.versions().node, reader.count)
     is_filtered = is_bulk(state.tally.keys) and not versions.is_empty
     keys = key_filter(evaluator, schema, state.table.key, versions) if is_filtered else ALL_KEYS
-    # Read the latest record of each of these keys. Keys without a stored record have only their first version, which dominates
-    # none.
+    # Read the latest record of each of these keys. Keys without a stored record have only their first version, which
+    # supersedes none.
     relevant = records.current(keys.of_records(records.stored_in(state)), versions)
     survivors = evaluator.run(row_versions.survivors(versions.node, records=relevant.node))
     manifest = rewriting.rewritten_manifest(listing, manifests, survivors.estimated_rows, state.folder.cursors)

@@ -89,6 +89,7 @@ def _altered_records(
         with suppress_error_logs():
             altered = altered or compare_versions(table, records, intended, write.commit.version, reads_earlier=False)
     except SPARK_ERRORS as error:
+        # Only a version that is gone for good is given up. These failures may pass, and the latest version cannot have expired.
         if is_process_failure(error) or is_inaccessible(error) or write.commit.version == table.commit.version:
             raise
         logger.warning(

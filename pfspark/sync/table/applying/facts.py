@@ -27,7 +27,8 @@ def facts_after(plan: Plan, state: State, earlier: TableFacts) -> TableFacts:
     observed, tally = plan.observed, state.tally
     has_worked = state is not observed.state or earlier.passed_at is None  # an idle pass keeps the very state that it has read
     keeps_name = not has_worked and earlier.key is not None  # jobs may spell it differently
-    # A table that only sends never learns that a conflict has ended, so the other sites must report it.
+    # A table that only sends never learns that a conflict has ended, so the other sites must report it. Its `round` is None,
+    # because no pass has received for it.
     only_sends = not plan.may_write and earlier.round is None
     lag = _lag(plan, state, earlier, has_worked=has_worked)
     return TableFacts(
@@ -51,7 +52,14 @@ def facts_after(plan: Plan, state: State, earlier: TableFacts) -> TableFacts:
 
 
 class _Lag(NamedTuple):
-    """The `TableFacts` that say how far the table has come in its folder."""
+    """The `TableFacts` that say how far the table has come in its folder.
+
+    Attributes:
+        folder: The ID of that folder.
+        arrived: A digest of the change sets of other stores that the pass has seen.
+        round: The round up to which the table has the lake's changes, or None if the sync does not write it.
+        behind_since: The time of the oldest change that it lacks all the same, or None if it lacks none.
+    """
 
     folder: str
     arrived: str

@@ -38,7 +38,7 @@ def next_state(plan: Plan, decisions: Decisions, held: Held, notices: Sequence[N
     if plan.alteration:
         state = state.about_to_alter(plan.alteration.inherited, plan.alteration.changes)
     state = state.continuing(decisions.inputs.state, totals.updated_records)
-    # Only in a large first copy do all rows share one version.
+    # `shared` is the one version that all rows of a large first copy have. That copy, received or sent, becomes the base.
     if decisions.shared is None:
         return state
     if received := decisions.inputs.reader.first_copy:
@@ -132,8 +132,8 @@ def _rows_before_hold(plan: Plan, held: Held, tally: Tally) -> dict[Wait, int]:
 def _unsent_rebuild(rebuild: Rebuild | None, held: Held, tally: Tally) -> UnsentRebuild | None:
     """Return the rebuild or overwrite that the next pass must still treat as unsent, or None. `tally` is that after this pass.
 
-    It stays unsent while edits wait, if it is held, may not be sent by this pass, or has left the table empty. In the last case,
-    the load that follows belongs to it, and must not be added to the former rows.
+    It stays unsent if some keys still wait to be sent, and it is held, may not be sent by this pass, or has left the table empty.
+    In the last case, the rows that users insert next belong to it, and must not be added to the former rows.
     """
     waits = rebuild is not None and (held.withholds_rows or not rebuild.is_sendable or not tally.table_rows)
     return rebuild.unsent if rebuild and waits and tally.waiting[Wait.SEND] else None

@@ -3,6 +3,9 @@
 A rejection gives the table its replicated rows again, which never had those edits. Only its history has them. They are made again
 by a statement without a marker, which the next pass sends like a user's. A row is changed only if it is as the edit found it, so
 this can be repeated after a kill, and overwrites no later change.
+
+A *span* is a series of such edits that no other change of rows interrupts. It is given as two versions of the table: the one
+`before` its first commit, and the one `after` its last.
 """
 
 from __future__ import annotations
@@ -40,12 +43,13 @@ _TAG = f"{MARKER_PREFIX}undo"
 
 
 def after_pass(plan: Plan, decisions: Decisions) -> list[tuple[int, int]]:
-    """Return the unsent edits that a rejected overwrite has removed, as the table versions (before, after) around each run.
+    """Return the spans of the unsent edits that a rejected overwrite has removed, oldest first, each as (before, after).
 
     The next state stores them for `repeat`. The list is empty unless this pass carries out a rejection. If the history no longer
     shows the edits, this only warns.
     """
     observed, inputs, table = plan.observed, decisions.inputs, plan.observed.written_table
+    # A rejection either refills the table without the user's --refill, or restores and discards single rows.
     rejects_by_refill = observed.action is Action.REFILL and not observed.options.refill
     if table is None or (not rejects_by_refill and inputs.restored.is_empty and inputs.discarded.is_empty):
         return []
@@ -60,7 +64,10 @@ def after_pass(plan: Plan, decisions: Decisions) -> list[tuple[int, int]]:
 
 
 def repeat(observed: Observation, state: State) -> None:
-    """Redo the edits that a rejected overwrite has removed, in one commit for each run, and store that they are done."""
+    """Redo the edits that a rejected overwrite has removed, in one commit for each span, and store that they are done.
+
+    Edits that cannot be redone are not tried again. A warning instead names the version `after` their span, which still has them.
+    """
     require_current(observed)
     for before, after in state.table.removed_edits:
         table = read_written_table(observed, state.table)
@@ -69,13 +76,14 @@ def repeat(observed: Observation, state: State) -> None:
         except RefusedError as error:
             logger.info("Cannot repeat the removed edits: %s", error)
             skipped = None
+        # `skipped` counts the edits whose rows have changed again since. It is None if the whole span has failed.
         if skipped != 0:
             _warn(table, after, "their rows have changed since" if skipped else "they cannot be read or written")
     observed.records.append(state.with_edits_repeated())
 
 
 def _repeat_span(observed: Observation, table: TableView, before: int, after: int) -> int:
-    """Redo the edits between two table versions. Return how many were skipped, because their rows have changed again since."""
+    """Redo the edits of one span. Return how many were skipped, because their rows have changed again (`is_overtaken`)."""
     assert observed.state is not None
     evaluator, key = observed.lookup.evaluator, observed.state.table.key
     earlier, later, present = (_keyed_rows(table, key, each) for each in (before, after, None))
@@ -99,7 +107,10 @@ def _repeat_span(observed: Observation, table: TableView, before: int, after: in
 
 
 def _keyed_rows(table: TableView, key: tuple[str, ...], version: int | None) -> DataFrame:
-    """Return a version's rows in the present columns, with `hash` and `key` (the hash, if there is no key). -1 has no rows."""
+    """Return a version's rows in the present columns, with `hash` and `key` (the hash, if there is no key).
+
+    The `version` None is the latest one. -1 precedes the table's first commit, and has no rows.
+    """
     identity = table.identity(key)
     rows = table.rows().limit(0) if version == -1 else table.rows_as(table.schema, version)
     return rows.withColumn("hash", F.expr(identity.hash)).withColumn("key", F.expr(identity.key if key else "string(hash)"))
@@ -116,11 +127,13 @@ def _insertions_and_removals(edits: DataFrame, earlier: DataFrame, later: DataFr
     """Return the writes that redo `edits` in a table without a key. Each has the number of equal rows `before` and `after`."""
     counts = edits.fillna(0)
     inserted, removed = (row_instances.with_positions(each.join(counts, "key")) for each in (later, earlier))
+    # `position` numbers equal rows, so this takes as many of them as the edit has added or removed.
     writes = inserted.where("position > before").unionByName(removed.where("position > after"))
     return writes.withColumns({"is_removal": F.expr("after < before"), "expected": F.expr("IF(after < before, hash, NULL)")})
 
 
 def _warn(table: TableView, version: int, cause: str) -> None:
+    """Warn that some removed edits are not redone, and name the `version` of the table in which they can still be read."""
     logger.warning(
         "Table %s may have had unsent edits before its overwrite that the rejection does not bring back, because %s. "
         "To see them, %s.", table.name.shown, cause, run_sql(f"SELECT * FROM {table.name.sql} VERSION AS OF {version}"),

@@ -81,7 +81,7 @@ def send(plan: Plan, decisions: Decisions, held: Held, state: State, log: PassLo
     with checking_sizes(batches.posts(outgoing_versions(decisions), manifest, has_bounds=has_bounds)) as posts:
         observed.request.store.submit_rows(posts, expect_few=is_few)
     log.reports.progress(manifest.versions, manifest.versions)
-    if not (observed.rebuild and decisions.implied_rows):  # a rebuild that leaves rows is routine
+    if not (observed.rebuild and decisions.implied_rows):  # a rebuild that leaves rows is most likely no accident
         log.undo_advice += _undo_advice(observed, decisions.totals.sent_deletions)
     return True
 

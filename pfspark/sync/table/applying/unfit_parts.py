@@ -92,6 +92,7 @@ def _is_inherited(plan: Plan, table: TableView, constraint: Constraint) -> bool:
 
 
 def _new_rows(decisions: Decisions, composed: PackedRows | None) -> DataFrame:
+    """Return the rows that the pass inserts or overwrites. Those that it removes cannot violate a constraint."""
     return rows_to_write(decisions, composed).where("NOT is_removal")
 
 

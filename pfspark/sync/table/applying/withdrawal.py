@@ -60,7 +60,8 @@ class Withdrawal(NamedTuple):
 def plan_withdrawal(observed: Observation, fork: Fork) -> Withdrawal | None:
     """Choose the branch of a fork that stays, normally the oldest. Return None if change sets have yet to arrive."""
     branches = fork.branches
-    # A branch that an earlier withdrawal has kept (`closed`) stays again. The others are then remnants, or come from this table.
+    # A branch that an earlier withdrawal has kept (`closed`) stays again. The others were then withdrawn already, or come from
+    # this table, so none counts as undone.
     closed = [each for each in branches if any(above == fork.number for one in each for above, _ in one.withdrawn)]
     kept = min(closed or branches, key=lambda each: (each[-1].commit.micros, each[-1].number, each[-1].id))
     others = [each for each in branches if each != kept]
@@ -73,6 +74,7 @@ def withdraw(observed: Observation, withdrawal: Withdrawal) -> None:
     """End a fork in one commit: close the kept branch, delete the others, and post again what only they have."""
     listing, (fork, kept, others, undone) = observed.listing, withdrawal
     withdrawn = [each for each in fork.sets if each not in kept]
+    # The closing change set gets a number above the cursor and all branches, so that the withdrawn range includes them all.
     end = max(observed.cursors.get(fork.writer, START), *(each.number for each in fork.sets)) + 1
     closing = _closing_manifest(kept, end, {(fork.number, end), *(one for each in withdrawn for one in each.withdrawn)})
     posts = [batches.posts(listing.lookup.evaluator.spark.range(0), closing)]
@@ -126,6 +128,7 @@ def _under_new_writer(listing: Listing, fork: Fork, branch: Sequence[Manifest], 
         is_mixed=any(each.is_mixed or each.table_schema != schema for each in sets), approved=((START, last.number),),
     )  # fmt: skip
     rows = batches.open_batches(listing, sets, schema).with_values().join(wanted, [*row_versions.IDENTITY], "left_semi")
+    # A version supersedes the earlier ones of its own writer implicitly. Under a new writer, it must list them as predecessors.
     before_fork = F.struct(F.lit(fork.writer).alias("origin"), F.lit(fork.number).cast("bigint").alias("cn"))
     rows = rows.withColumn("predecessors", F.array_append(or_empty(F.col("predecessors")), before_fork))
     return [batches.posts(rows, manifest)]

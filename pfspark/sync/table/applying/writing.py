@@ -99,7 +99,7 @@ def write(
     table = observed.written_table if replacement and keeps_rows else _prepare_table(plan, has_writes=amount > 0)
     if table and observed.table:
         state = state.with_definition_of(table)
-    # `shared` is set only in a large first copy.
+    # `shared` is set only in a large first copy, whose batches are stored instead of a record for each key.
     batches = _batches_of_first_copy(request.store, decisions.inputs.reader, state) if decisions.shared else None
     if batches:
         state = state.with_checksum(checksum_of(batches.values()))
@@ -211,8 +211,8 @@ def _prepare_table(plan: Plan, *, has_writes: bool) -> TableView | None:
 def _intention(decisions: Decisions, table: TableView | None) -> Intention:
     """Describe the coming write, so that it can be checked afterwards, even by a later pass.
 
-    The result has the table version that it follows (-1 for a new table), and checksums of the rows that it adds and removes. The
-    latter is None if it creates or replaces the table.
+    The result has the table version that the write follows (-1 for a new table), and checksums of the rows that it adds and
+    removes. `removed` is None if it creates or replaces the table.
     """
     totals = decisions.totals
     removed = Checksum(rows=totals.overwritten + totals.removed, hashes=totals.removed_hashes)

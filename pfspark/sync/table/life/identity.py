@@ -118,15 +118,21 @@ def _other_log(table: TableView, state: State, commits: Sequence[LoggedCommit]) 
 
 
 def _match(table: TableView, last: TablePosition) -> Match:
-    """Return whether the table's log has the commit that the last pass has recorded, or another one of that version.
+    """Return whether the table's log has the commit that the last pass has recorded (SAME), or another one of that version.
 
-    The hash of the commit's file decides. If that is unavailable, the history does.
+    The first of three checks that applies decides:
+
+    1. The *stamp*, which is a hash of the commit's log file. It is the best evidence, but this process must be able to read that
+       file without Spark, both then and now.
+    2. If the table has moved, the *digest* alone, which is a hash of the commit's operation and metrics in the history. Different
+       commits can have the same one, so it does not suffice otherwise.
+    3. The digest and the time of the commit together. The result is UNKNOWN if the history cannot tell.
     """
     recorded = last.commit
     assert recorded is not None
     if (has_same_file := table.has_same_file(recorded, last.stamp)) is not None:
         return Match.SAME if has_same_file else Match.OTHER
-    # Moving a table gives its files new times, so only the digest of the commit can still be compared.
+    # A commit's time is usually that of its file, which a move changes. The third check would take it for another commit.
     has_moved = table.detail.id == last.table_id and last.detail and last.detail.location != table.detail.location
     if has_moved and (found := table.history.at(recorded.version)) and found.digest == recorded.digest:
         return Match.SAME
@@ -164,6 +170,7 @@ def _is_rolled_back(table: TableView, last: TablePosition, commits: Iterable[Log
     assert last.commit is not None
     # Find the latest commit that has discarded all rows, or may have changed rows without the change feed showing it.
     rewrite = next((each for each in commits if each.bypasses_feed or table.is_overwritten_by(each)), None)
+    # If the table also has a column or a type that it lacked at the last pass, the RESTORE is not the only change.
     if rewrite is None or rewrite.operation != "RESTORE" or columns.lacking(last.table_schema, table.schema):
         return False
     version = rewrite.parameters.get("version", "")  # a RESTORE to a time logs none

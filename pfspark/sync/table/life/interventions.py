@@ -24,6 +24,7 @@ logger = logging.getLogger(__name__)
 
 def _hold_drop(ruling: Ruling, supervisor: Supervisor) -> None:
     """Keep the drop of this table from the other sites until an administrator decides, and tell the user so."""
+    # If the table's parent is missing too, its storage may only be unmounted, which must not be offered as a drop.
     if not (name := ruling.observed.request.name).has_parent(ruling.observed.request.store.tables.spark):
         raise RefusedError(f"The directory or the schema of table {name.shown} does not exist. Mount or restore it.")
     effects = "Approving ends its replication at all sites, and rejecting fills it again"
@@ -128,7 +129,7 @@ def _refuse(ruling: Ruling, supervisor: Supervisor) -> None:
     """Raise the error for a table that cannot be synchronized until the user chooses a repair.
 
     If a comparison has shown that it differs from the replicated table, that is remembered, so that later passes need not scan it
-    while both stay the same. Held changes are taken off the list, because no verdict on it would be carried out.
+    while both stay the same. Held changes are taken off the list, because no verdict on them would be carried out.
     """
     observed, (change, cause, _), log = ruling.observed, ruling.finding, supervisor.log
     recorded = observed.state.table.commit if observed.state else None
@@ -141,6 +142,7 @@ def _refuse(ruling: Ruling, supervisor: Supervisor) -> None:
     if supervisor.holds.current:
         supervisor.renew()
         supervisor.holds.replace()
+    # Such a rebuild needs no repair. It is refused only because the options of this call do not allow sending it.
     is_sent_by_usual_call = change is Change.REBUILT or (change is Change.RECREATED and not ruling.facts.has_other_writers)
     if is_sent_by_usual_call:
         raise refusals.refuse_unsent_rebuild(observed.request, cause)

@@ -128,6 +128,7 @@ def how_to_add_key(observed: Observation) -> str:
 
 
 def _warn_about_missing_key(observed: Observation) -> None:
+    """Warn that the table is replicated without a key although the user has not declared that, and show how to add one."""
     logger.warning(
         "Table %s has no key, so an update replicates as a deletion and an insertion. That suits logs and derived tables. If "
         "several sites update its rows, give it a key. %s.", observed.request.name.shown, how_to_add_key(observed),

@@ -1,4 +1,8 @@
-"""Relate a table's records to the generations of its folder, and move a pass into the generation in which it works."""
+"""Relate a table's records to the generations of its folder, and move a pass into the generation in which it works.
+
+A *difference* is what a reseed sends instead of all rows if its generation extends the last one: the rows that differ from the
+records.
+"""
 
 from __future__ import annotations
 
@@ -191,6 +195,7 @@ def enter_generation(observed: Observation, action: Action) -> Observation:
     forgotten = replace(with_state(observed, None), former_state=state)
     if action is Action.SYNCHRONIZE:
         return forgotten
+    # What remains is REPLACE, which keeps the limits of the call, and REFILL and ADOPT, which take all rows regardless of them.
     attempt = observed.attempt if action is Action.REPLACE else observed.attempt.taking_all()
     return replace(forgotten, attempt=attempt, table=None, outdated_table=observed.table, rebuild=None)
 

@@ -70,6 +70,7 @@ def find_rivalry(observed: Observation, folder: FolderChange, rebuilt_at: int | 
         has_won = winner.manifest.store == store or (rebuilt_at or 0) > winner.overwrite.micros
         return Rivalry.WON if has_won else Rivalry.LOST, max(rebuilt_at or 0, winner.overwrite.micros)
     # Compare this site's unsent rebuild with the overwrites that have arrived, but are not applied yet.
+    # A cursor in a withdrawn branch of a fork is set back, because the table may have applied the wrong branch.
     cursors = {**observed.cursors, **observed.listing.withdrawn_from(observed.cursors)}
     following = (each for each in sent if rebuilt_at and each.follows(cursors))
     unapplied = [each.overwrite.micros for each in following if _is_from_elsewhere(observed, each.manifest)]

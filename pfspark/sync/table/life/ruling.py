@@ -54,6 +54,7 @@ def rule_on_table(
     """
     observed = reseeding.after_interrupted_reseed(observed)
     finding = _find_table_change(observed)
+    # A load only adds rows at the other sites (see `_only_feeds`), so it redefines nothing there, and has no rivals.
     is_load = finding.change in (Change.OVERWRITTEN, Change.REBUILT) and _only_feeds(observed, holds)
     if is_load and finding.rebuild:
         finding = Finding(Change.OVERWRITTEN, rebuild=replace(finding.rebuild, redefines=False))
@@ -200,7 +201,7 @@ def _known_facts(observed: Observation, finding: Finding, holds: Holds | None) -
 
 
 def _has_local_rival(observed: Observation) -> bool:
-    """Return whether another table of this store uses the folder too, and may have sent some of its rows."""
+    """Return whether another table of this store uses the folder too, and may have sent rows. It counts as another writer."""
     request, own = observed.request, observed.state and observed.state.folder.writer
     if not any(each.manifest.has_had_versions and each.manifest.writer != own for each in observed.listing.sets):
         return False
@@ -214,10 +215,17 @@ def _command(options: Options) -> Command | None:
 
 
 def _folder_change(observed: Observation, change: Change) -> FolderChange:
-    """Return what has happened to the replicated table: a drop, a reseed that makes this table outdated, or nothing."""
+    """Return what has happened to the replicated table: a drop, a reseed that makes this table outdated, or nothing.
+
+    RESEEDED leads to the replacement of this table. It is not returned for a table that only looks outdated, because a user has
+    defined it again after the reseed. That `change` is then handled like any other rebuild.
+    """
     if observed.listing.generation and observed.listing.generation.is_dropped:
         return FolderChange.DROPPED
-    # If this site has reseeded without recording it, and the table was then rebuilt again, the table is the newer side.
+    # A redefined table counts as newer than the reseed in two cases:
+    # - There is no state, because the site has lost its records. `change` then says that the folder has rows which this site sent
+    #   from a former table. `is_outdated` cannot tell that, and suspects any table of a site that has lost its data.
+    # - The reseed is this site's own, and its pass was interrupted before it stored the new generation in the state.
     is_newer = change in _REDEFINED and (observed.state is None or reseeding.is_founded_here(observed))
     return FolderChange.RESEEDED if reseeding.is_outdated(observed) and not is_newer else FolderChange.NONE
 
@@ -274,6 +282,7 @@ def _with_loss(facts: Facts, observed: Observation) -> tuple[Facts, str]:
     table, evaluator = observed.table, observed.lookup.evaluator
     assert table is not None
     is_sent_as_edits = facts.change is Change.REBUILT and facts.has_other_writers
+    # Edits keep the replicated key. Only a reseed can give the table another one.
     key = observed.listing.key if is_sent_as_edits else key_for_reseed(observed)
     if key:
         refusals.require_key_after_rebuild(observed.request, table, key)
