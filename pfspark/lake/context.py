@@ -261,6 +261,8 @@ class LakeContext:
         hosts = self.hosts(org)
         if hosts and (host := hosts.stores.get(store, hosts.local)) != hosts.local:
             local = ", ".join(hosts.stores_of(hosts.local)) or "none"
+            if host not in hosts.lakes:
+                raise RefusedError(f"Store {store} was removed with host {host}. Use a local store ({local}).")
             raise RefusedError(
                 f"Store {store} belongs to host {host}, and this lake is host {hosts.local}. Use the lake of {host} at "
                 f"{hosts.lakes[host]}, or a local store ({local})."

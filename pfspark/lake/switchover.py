@@ -68,6 +68,7 @@ def sites_of(context: LakeContext, org: str, names: Sequence[str] = ()) -> Sites
     from pfspark.sync.switchover.sites import Sites
 
     hosts, rows = context.hosts(org), [row for (owner, _), row in context.directory("stores").items() if owner == org]
+    rows = [row for row in rows if not (hosts and row["store"] in hosts.removed_stores)]
     in_service = [row["store"] for row in rows if not row["retired"]]
     known = {host: [each for each in hosts.stores_of(host) if each in in_service] for host in hosts.lakes} if hosts else {}
     known = {host: stores for host, stores in known.items() if stores} | {row["store"]: [row["store"]] for row in rows}

@@ -270,7 +270,7 @@ def _plan(record: JsonRecord) -> Sequence[Part]:
         case PlanAction.STAYS:
             details = ": ".join(filter(None, (_format_pairs(before) if record["of"] == "replica" else "", record["says"])))
         case _:
-            details = _format_pairs(after or before)
+            details = "; ".join(filter(None, (_format_pairs(after or before), record["says"])))
     return (sign, style), record["of"], (record["name"], style), details
 
 

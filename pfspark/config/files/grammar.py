@@ -137,6 +137,7 @@ class Host(ConfigModel):
     """[hosts.NAME] of an organization."""
 
     lake: Text
+    retired: Flag | None = None
 
 
 class Link(ConfigModel):

@@ -51,6 +51,8 @@ class OrganizationSpec:
     """The scenario-only keys that were ignored."""
     hosts: Mapping[str, str] = field(default_factory=dict)
     """The location of each host's lake, as written."""
+    retired_hosts: Mapping[str, bool] = field(default_factory=dict)
+    """The value of `retired` for the hosts that specify it."""
     has_implied_stores: bool = False
     """Whether the `stores` are not in the file, but follow from its hosts."""
 
@@ -76,7 +78,8 @@ def _parse(document: Mapping[str, Any], file: str, stores: Mapping[str, str]) ->
     config = grammar.Organization.read(dict(document))
     declared = {name: _columns(settings) for name, settings in parse_stores(config.stores, grammar.DeclaredStore).items()}
     hosts = parse_hosts(config.hosts)
-    has_implied_stores = bool(hosts) and not declared and all(site == name in hosts for name, site in stores.items())
+    are_sites = all(site == name for name, site in stores.items()) and (not stores or any(name in hosts for name in stores))
+    has_implied_stores = bool(hosts) and not declared and are_sites
     if has_implied_stores:  # each host is a site with one store
         declared = {name: {"site": name, "host": name} for name in hosts}
     sites = {**stores, **{name: settings["site"] for name, settings in declared.items() if "site" in settings}}
@@ -91,7 +94,8 @@ def _parse(document: Mapping[str, Any], file: str, stores: Mapping[str, str]) ->
         start=config.start,
         suspended=config.suspended,
         stores=declared,
-        hosts=hosts,
+        hosts={name: host.lake for name, host in hosts.items()},
+        retired_hosts={name: host.retired for name, host in hosts.items() if host.retired is not None},
         has_implied_stores=has_implied_stores,
         links={(link.from_site, link.to_site): {"cost": link.cost, "delay_s": int(link.delay.total_seconds())} for link in links},
         folders={path: _folder(path, entries[path], context) for path in sorted(entries, key=_depth)},

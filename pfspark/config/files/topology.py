@@ -48,15 +48,15 @@ def parse_stores(table: Mapping[str, Any], model: type[grammar.Store]) -> dict[s
     return stores
 
 
-def parse_hosts(table: Mapping[str, Any]) -> dict[str, str]:
-    """Return the location of each host's lake, by host name."""
-    lakes = {}
+def parse_hosts(table: Mapping[str, Any]) -> dict[str, grammar.Host]:
+    """Return the settings of each host, by host name."""
+    hosts = {}
     for name, data in table.items():
         with _named_table("host", name):
-            lakes[name] = grammar.Host.read(data).lake
-            if _CREDENTIALS.match(lakes[name]):
+            hosts[name] = grammar.Host.read(data)
+            if _CREDENTIALS.match(hosts[name].lake):
                 raise UsageError("The lake's URL contains credentials or a query. Put credentials into the Spark configuration.")
-    return lakes
+    return hosts
 
 
 def parse_links(entries: list[Any], sites: list[str]) -> tuple[Link, ...]:

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 from pfspark.config.policy import DEFAULT_PROFILE, HOSTS_PROFILE
 from pfspark.errors import RefusedError, UsageError
 from pfspark.model.units import did_you_mean
-from pfspark.replication.hosts.topology import Hosts, lakes_of
+from pfspark.replication.hosts.topology import REMOVED, Hosts, lakes_of, without_removed
 from pfspark.storage import locations
 
 if TYPE_CHECKING:
@@ -31,12 +31,14 @@ class Hosting:
         before: The location of each host's lake before the plan.
         skips_folders: Why the declared folders are not edited in this lake, or None if they are.
         peer_profile: The profile of the peers, if this lake joins an organization that they already run.
+        removal_notes: For each retired host that the plan prunes, why it is kept, or what its removal leaves behind.
     """
 
     hosts: Hosts | None = None
     before: Mapping[str, str] = field(default_factory=dict)
     skips_folders: str | None = None
     peer_profile: str | None = None
+    removal_notes: Mapping[str, str] = field(default_factory=dict)
 
     @property
     def default_profile(self) -> str:
@@ -47,7 +49,8 @@ class Hosting:
         """Return the host columns of the organization's directory row."""
         if (hosts := self.hosts) is None:
             return {"host": None, "hosts": None, "rejoined": None}
-        return {"host": hosts.local, "hosts": json.dumps(hosts.lakes, sort_keys=True), "rejoined": hosts.rejoined}
+        lakes = {**dict.fromkeys(hosts.stores.values(), REMOVED), **hosts.lakes}
+        return {"host": hosts.local, "hosts": json.dumps(lakes, sort_keys=True), "rejoined": hosts.rejoined}
 
     def is_local(self, store: str) -> bool:
         """Return whether this lake runs a store."""
@@ -80,6 +83,28 @@ def directory_of(source: Document, file: str) -> Path:
     return path.absolute().parent if path.is_file() else Path.cwd()
 
 
+def with_retirement(declared: OrganizationSpec, stores: Mapping[str, Row]) -> OrganizationSpec:
+    """Return a declaration whose stores say whether they are retired, given their hosts and the existing `stores`.
+
+    A host's `retired` is the default for its stores. A store that only follows from its host stays retired unless the host says
+    otherwise, because the site may have been retired by a command or by another copy of the file.
+
+    Raises:
+        UsageError: If a host is to be retired, but has a store in service that is not declared.
+    """
+    for name, row in stores.items():
+        if declared.retired_hosts.get(row["host"]) and not row["retired"] and name not in declared.stores:
+            raise UsageError(f"{declared.file}: Host {row['host']} has the undeclared store {name}. Add a [stores.{name}] table.")
+
+    def resolved(name: str, settings: Row) -> Row:
+        existing = stores.get(name, {})
+        stays_retired = declared.has_implied_stores and existing.get("retired")
+        is_retired = declared.retired_hosts.get({**existing, **settings}.get("host", ""), stays_retired)
+        return {"retired": True, **settings} if is_retired else settings
+
+    return replace(declared, stores={name: resolved(name, settings) for name, settings in declared.stores.items()})
+
+
 def plan(
     declared: OrganizationSpec,
     entry: Row | None,
@@ -101,7 +126,7 @@ def plan(
         directory: The base of relative lake locations.
         host: The name that the caller gave this lake.
         rejoin: Whether this lake replaces a lost one.
-        prune: Remove the undeclared hosts to which no store refers.
+        prune: Remove the undeclared hosts to which no store refers. `host_removal` removes the retired ones.
 
     Raises:
         UsageError: If the hosts, the name of this lake or the host of a store are invalid.
@@ -109,7 +134,7 @@ def plan(
     """
     before: dict[str, str] = {}
     with suppress(UsageError):  # invalid hosts are replaced
-        before = lakes_of(entry or {})
+        before = without_removed(lakes_of(entry or {}))
     lakes = before | {name: locations.absolute(location, directory) for name, location in declared.hosts.items()}
     if not lakes:
         if host or rejoin:
@@ -140,13 +165,17 @@ def check_store(name: str, host: str | None, hosts: Hosts | None, *, is_new: boo
     """Check the host that is specified for a store.
 
     Raises:
-        UsageError: If the host is unknown, or a new store has none although the organization has hosts.
+        UsageError: If the host is unknown or removed, or a new store has none although the organization has hosts.
         RefusedError: If an existing store would move to another host.
     """
     names = sorted(hosts.lakes) if hosts else []
     if host is not None and host not in names:
         hint = did_you_mean(host, names) or f" Declare it in a [hosts.{host}] table and run `pfspark apply`."
         raise UsageError(f"Store {name} has unknown host {host!r}.{hint}")
+    if hosts and name in hosts.removed_stores:
+        raise UsageError(
+            f"Store {name} was removed with its host. Declare [hosts.{hosts.stores[name]}] again and run `pfspark apply`."
+        )
     if hosts and is_new and host is None:
         raise UsageError(f"Store {name} has no host. Specify one of: {', '.join(names)}.")
     if hosts and not is_new and host not in (None, hosts.stores[name]):

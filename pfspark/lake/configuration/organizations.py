@@ -19,7 +19,7 @@ from pfspark.config.files.documents import Document, organization_document
 from pfspark.config.policy import DEFAULT_ORG, differences, differences_text, expand_groups, load_profile, override
 from pfspark.config.resources import conf_folder
 from pfspark.errors import RefusedError, UsageError
-from pfspark.lake.configuration import host_planning, planning
+from pfspark.lake.configuration import host_planning, host_removal, planning
 from pfspark.lake.configuration.planning import OrganizationState, Plan
 from pfspark.lake.context import LakeContext, When
 from pfspark.lake.editing import name_warnings
@@ -115,7 +115,7 @@ def plan_declaration(
         name = values.organization(org)
     existing = _stores(context, name)
     stores = {} if prune else {each: row["site"] for each, row in existing.items() if not row["retired"]}
-    declaration = organization.read(content, file, stores)
+    declaration = host_planning.with_retirement(organization.read(content, file, stores), existing)
     if prune and not declaration.stores:
         raise UsageError(f"{file}: No stores are declared, so pruning would remove them all. Add a [stores.NAME] table.")
     retiring, retired = ({each for each, row in rows.items() if row.get("retired")} for rows in (declaration.stores, existing))
@@ -134,9 +134,12 @@ def plan_declaration(
     hosting = check_peers(context, name, hosting.editing_at(store, candidates), is_new=entry is None)
     editor = _editing_store(context.current(), name, store, [each for each in candidates if hosting.is_local(each)])
     versions = _edit_versions(context)
+    state = _organization_state(context, name, editor, prune=prune)
+    if prune:
+        hosting = host_removal.prune(context, name, hosting, declaration.hosts, state.view)
     plan = planning.plan(
         declaration,
-        replace(_organization_state(context, name, editor, prune=prune), hosting=hosting),
+        replace(state, hosting=hosting),
         prune=prune,
         at=context.checked_time(at) or datetime.now(UTC),
         place=time.time_ns(),
@@ -312,7 +315,8 @@ def _declaration(
         for name, keys in (("stores", ("store",)), ("links", ("from_site", "to_site")))
     )
     hosts = hosts_of(row, stores.values())
-    stores = {key: {**each, "host": hosts and hosts.stores[each["store"]]} for key, each in stores.items()}
+    removed = hosts.removed_stores if hosts else set()
+    stores = {key: {**each, "host": hosts and hosts.stores[key[0]]} for key, each in stores.items() if key[0] not in removed}
     local = hosts.stores_of(hosts.local) if hosts else [name for (name,) in sorted(stores)]
     names = [name for name in local if not stores[name,]["retired"]]
     sites = {each["site"] for each in stores.values()}  # links to sites without stores are omitted
@@ -329,7 +333,7 @@ def _declaration(
         "stores": {name: planning.format_store(each) for (name,), each in sorted(stores.items())},
         "links": planning.format_links({pair: row for pair, row in links.items() if {*pair} <= sites}),
         "folders": {
-            path: planning.format_folder(view.folders[planning.unique_folder(view, path, refs)])
+            path: planning.format_folder(view.folders[planning.unique_folder(view, path, refs)], without=removed)
             for path, refs in sorted(view.paths().items())
             if not all(each in replicated for ref in refs for each in view.descendants(ref) if not view.folders[each].dead)
         },

@@ -33,6 +33,9 @@ if TYPE_CHECKING:
 
 Row = Mapping[str, Any]
 
+_RETIRING = "nothing waits for it any more, and rows that `replicate` has not sent stay only in its tables"
+_IN_SERVICE = "it is in service; to remove it, first apply a file that declares it with `retired = true`"
+
 
 @dataclass(frozen=True)
 class Change:
@@ -44,7 +47,7 @@ class Change:
     before: Mapping[str, Any] = field(default_factory=dict)
     after: Mapping[str, Any] = field(default_factory=dict)
     says: str | None = None
-    """The reason why an object is kept or, when a store is retired, the replicas and edits that it still has."""
+    """The reason why an object is kept or, when a store or host is retired or removed, what it may still have."""
     defaults: frozenset[str] = frozenset()
     """The settings of a new object that the declaration omits."""
 
@@ -105,10 +108,12 @@ class Plan:
 
         Sites that follow from hosts count as unlinked only if there are links.
         """
+        sites = {each.name for each in self.changes if each.of == "host" and self.has_implied_stores}
         changes = tuple(
             replace(each, after={name: value for name, value in each.after.items() if name not in each.defaults})
             for each in self.changes
-            if not (self.has_implied_stores and each.of == "store" and each.what in (PlanAction.ADD, PlanAction.SAME))
+            if not (each.of == "store" and each.name in sites)
+            or (each.what == PlanAction.CHANGE and {*each.before, *each.after} != {"retired"})
         )
         needs_links = not self.has_implied_stores or any(each.of == "link" for each in changes)
         return replace(self, changes=changes, unlinked=self.unlinked if needs_links else ())
@@ -143,11 +148,13 @@ def plan(declared: OrganizationSpec, existing: OrganizationState, *, prune: bool
         folders.changes += (_kept("folder", path, {}, reason) for path in declared.folders)
     else:
         folders.declare(declared, default_replicas, {name for name, row in all_stores.items() if row["retired"]}, prune)
+        if prune and existing.hosting.hosts:
+            folders.remove_replicas(existing.hosting.hosts.removed_stores)
     all_links = {**existing.links, **{(row["from_site"], row["to_site"]): row for row in links}}
     return Plan(
         org=existing.name,
         store=existing.view.store or None,
-        changes=(*changes, *_plan_hosts(declared, existing), *store_changes, *link_changes, *folders.changes),
+        changes=(*changes, *_plan_hosts(declared, existing, all_stores), *store_changes, *link_changes, *folders.changes),
         rows={"organizations": entry, "stores": stores, "links": links, "edits": folders.rows},
         unlinked=unlinked(all_stores.values(), (pair for pair, row in all_links.items() if row["cost"] is not None)),
         paths=paths,
@@ -207,17 +214,36 @@ def _plan_organization(
     return changes, [row | hosts]
 
 
-def _plan_hosts(declared: OrganizationSpec, existing: OrganizationState) -> Iterator[Change]:
+def _plan_hosts(declared: OrganizationSpec, existing: OrganizationState, stores: Mapping[str, Row]) -> Iterator[Change]:
+    """Yield the changes to hosts, given the `stores` after the plan."""
     before, hosts = existing.hosting.before, existing.hosting.hosts
-    after, in_use = (hosts.lakes, {*hosts.stores.values()}) if hosts else ({}, set())
+    after = hosts.lakes if hosts else {}
     for name in {**after, **before}:
-        old_values, new_values = ({"lake": lakes[name]} if name in lakes else {} for lakes in (before, after))
+        old_values, new_values = _format_host(name, before, existing.stores), _format_host(name, after, stores)
+        note, was_retired, is_retired = existing.hosting.removal_notes.get(name), "retired" in old_values, "retired" in new_values
         if name not in after:
-            yield Change(PlanAction.REMOVE, "host", name, old_values)
-        elif name in declared.hosts:
-            yield _change("host", name, old_values, new_values, is_new=name not in before)
+            yield Change(PlanAction.REMOVE, "host", name, old_values, says=note)
+        elif name in before and was_retired != is_retired:
+            change = _change(
+                "host", name, old_values | {"retired": was_retired}, new_values | {"retired": is_retired}, is_new=False
+            )
+            yield replace(change, says=_RETIRING if is_retired else None)
+        elif name not in declared.hosts:
+            is_in_service = hosts is not None and name in hosts.stores.values() and not is_retired
+            is_local = hosts is not None and name == hosts.local
+            yield _kept("host", name, old_values, "it is this lake" if is_local else _IN_SERVICE if is_in_service else note)
+        elif is_retired and old_values == new_values and declared.has_implied_stores and name not in declared.retired_hosts:
+            yield _kept("host", name, old_values, "it is retired; to bring it back, set `retired = false`")
         else:
-            yield _kept("host", name, old_values, "a store refers to it" if name in in_use else None)
+            yield _change("host", name, old_values, new_values, is_new=name not in before)
+
+
+def _format_host(name: str, lakes: Mapping[str, str], stores: Mapping[str, Row]) -> dict[str, Any]:
+    """Convert a host to configuration syntax. It is retired if it has stores, and all of them are."""
+    if name not in lakes:
+        return {}
+    flags = [row["retired"] for row in stores.values() if row.get("host") == name]
+    return {"lake": lakes[name], "retired": True} if flags and all(flags) else {"lake": lakes[name]}
 
 
 def _plan_stores(
@@ -353,6 +379,14 @@ class _FolderPlanner:
                 self._change(path, unique_folder(self.view, path, refs), target_replicas, entry.properties, prune)
         self._plan_undeclared(set(declared.folders), prune)
 
+    def remove_replicas(self, stores: set[str]) -> None:
+        """Take the stores of removed hosts off the remaining replica lists, such as those of `replicate`'s folders."""
+        for path, refs in sorted(self.view.paths().items()):
+            for ref in refs:
+                if removed := sorted(stores.intersection(self.view.folders[ref].listed)):
+                    self._edit(path, Action.SET_FOLDER, ref, _entries(removed, Listing.REMOVED))
+                    self.changes.append(Change(PlanAction.REMOVE, "replica", path, {"replicas": removed}))
+
     def _check_no_remote_change(self, path: str) -> None:
         """Raise RefusedError if another store has given a folder this path and the change has not arrived yet.
 
@@ -447,9 +481,9 @@ def unique_folder(view: StoreView, path: str, refs: Sequence[str]) -> str:
     return refs[0]
 
 
-def format_folder(folder: Folder) -> dict[str, Any]:
-    """Convert a folder to configuration syntax."""
-    return _folder_settings(sorted(folder.listed), folder.properties)
+def format_folder(folder: Folder, without: Collection[str] = ()) -> dict[str, Any]:
+    """Convert a folder to configuration syntax, leaving the stores in `without` off its replica list."""
+    return _folder_settings(sorted({*folder.listed}.difference(without)), folder.properties)
 
 
 def format_properties(properties: Mapping[str, str]) -> dict[str, Any]:

@@ -87,7 +87,7 @@ def _check_transferred(lookup: Lookup, snapshot: Snapshot, hosts: Hosts, org: st
     for row in lookup.records(lookup.evaluator.matching(lookup.state.relation("changes"), keys), "object", "hash"):
         if row["hash"] and not lookup.exists(snapshot.relation("content").select(HASHES), hash=row["hash"]):
             host = hosts.stores.get(origin.partition("~")[0], hosts.local)
-            source = "another host" if host == hosts.local else f"host {host}, {hosts.lakes[host]}"
+            source = "another host" if host == hosts.local or host not in hosts.lakes else f"host {host}, {hosts.lakes[host]}"
             raise RefusedError(
                 f"This lake has no body for version {version} of item {row['object']}. Bodies of superseded versions are not "
                 f"transferred between hosts. Read the item with --as-of from the lake of {source}, or run `pfspark why`."

@@ -326,8 +326,12 @@ def _differences(org: str, ours: TablesByName, theirs: TablesByName) -> Iterator
 
 
 def _settings(org: str, entries: TablesByName) -> dict[str, Any]:
-    """Return the settings that must be equal at all hosts. Start times and lake locations may differ."""
+    """Return the settings that must be equal at all hosts. Start times and lake locations may differ.
+
+    A retired store counts as absent, because a host that joins after its removal never learns of it.
+    """
     [organization], stores, links = ([row for row in entries[name].to_pylist() if row["org"] == org] for name in DIRECTORY)
+    stores = [row for row in stores if not row["retired"]]
     try:
         options = policy_of(organization).texts()
     except UsageError as error:
