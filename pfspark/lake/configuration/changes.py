@@ -21,7 +21,7 @@ class Change:
     before: Mapping[str, Any] = field(default_factory=dict)
     after: Mapping[str, Any] = field(default_factory=dict)
     says: str | None = None
-    """Why an object is kept, what a retired store still has, or what starts or stops leaving this site."""
+    """Why an object is kept, what a retired store or host may still have, or what starts or stops leaving this site."""
     defaults: frozenset[str] = frozenset()
     """The settings of a new object that the declaration omits."""
 
