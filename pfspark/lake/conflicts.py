@@ -56,7 +56,7 @@ class TableConflicts:
 
         Raises:
             UsageError: If no replicated table has that name, several do, or a value is invalid.
-            RefusedError: If losers are to be kept and a row has several, or if this site only receives the table.
+            RefusedError: If losers are to be kept and a row has several, or if this site does not send the table.
             OtherWriterError: If the table's conflicts are being settled in this lake.
         """
         from pfspark.lake.editing.sync_store import open_recorded_store
@@ -73,6 +73,9 @@ class TableConflicts:
         if grant_of(found, schema).direction == "push":
             raise RefusedError(f"This site only receives table {name_of(found)}. Settle its conflicts at a site that sends.")
         store = open_recorded_store(self._context, found)
+        name, spec = store.declared_table()
+        if not spec.of(name).has_writer(store.name):
+            raise RefusedError(f"This site is not a writer of table {name_of(found)}. Settle its conflicts at one that is.")
         scope = {"org": store.org, "store": store.name, "endpoint": f"conflicts of {found.target}"}
         with exclusive(store.tables, scope), reporting_failures(f"The conflicts of table {name_of(found)} cannot be settled"):
             with store.new_pass():

@@ -152,7 +152,7 @@ class Site(AnyStore, Protocol):
         """Return what this site's file declares about each schema, by the name of its folder."""
 
     def declare_schema(self, spec: SchemaSpec) -> None:
-        """Replace the declaration of this schema, as if the site had applied a file with it."""
+        """Replace the declaration of this schema, unless the site has meanwhile applied a later one."""
 
     def create_folder(self) -> None:
         """Create the schema's folder, unless it exists."""

@@ -39,6 +39,11 @@ def replicas(site, table):
     return {each["peer"] for each in rows}
 
 
+def erasure_limit(site):
+    [seconds] = site.lake._context.current().values("folder_properties", "value", property="erase_within")
+    return int(seconds)
+
+
 def shown(site):
     for each in (records := Syncs(site.lake).tables()):
         assert_declared(each)
@@ -61,7 +66,7 @@ def test_unlisted_site_gets_nothing_until_it_is_added_and_leaves_when_it_is_remo
     assert [each["site"] for each in eu.lake.wait_for_tables(at_most="0s")] == ["us"] and said(caplog, "Not waiting for site ap")
     assert (shown(eu)["t"]["key"], shown(eu)["t"]["sites"]) == (["id"], ["eu", "us"])
     eu.declare(tables={"t": {"sites": ["eu", "us", "ap"]}})
-    for each in eu, ap, eu, ap:
+    for each in (eu, ap) * 3:
         each.replicate()
     assert ap.contents() == eu.contents() and not ap.problems
     ap["t"].sql("INSERT INTO $t VALUES (2, 'last')")
@@ -69,7 +74,8 @@ def test_unlisted_site_gets_nothing_until_it_is_added_and_leaves_when_it_is_remo
     assert ap.replicate() == {"t": {"rows_sent": 1}}
     eu["t"].sql("INSERT INTO $t VALUES (3, 'later')")
     assert eu.replicate() == {"t": {"rows_sent": 1, "rows_written": 1}}
-    assert (ap.replicate(), ap.replicate(), ap.problems) == ({}, {}, {}) and replicas(ap, "t") == {"eu", "us"}
+    assert (ap.replicate(), ap.problems) == ({}, {}) and replicas(ap, "t") == {"eu", "us"} and not said(caplog, "dropped")
+    eu.replicate(), ap.replicate(), ap.replicate()
     assert said(caplog, "so it can be dropped here") == 1 and len(ap["t"].rows()) == 2
     assert shown(ap)["t"]["limits"] == ["local"] and not ap.failed_check()
     assert not in_any_file(ap.sites.path("ap"), {"later"})
@@ -141,6 +147,8 @@ def test_removed_site_keeps_its_unsent_changes_until_it_is_listed_again(three, i
         assert ap.replicate(rounds=False) == {"t": {"rows_sent": 1}}
     eu.declare(tables={"t": {"sites": ["eu", "us"]}})
     settle(eu, us, ap)
+    shutil.move(ap.path, ap.path.with_name("unmounted")), ap.replicate(), shutil.move(ap.path.with_name("unmounted"), ap.path)
+    ap.replicate()
     assert "may have changes that no other site has" in ap.problems["t"] and len(eu["t"].rows()) == 3
     eu.declare(tables={"t": {"sites": ["eu", "us", "ap"]}})
     settle(eu, us, ap)
@@ -183,7 +191,7 @@ def test_options_only_narrow_the_file(hosts):
     eu["t"].create(ROWS)
     declare(hosts, writers=["eu"], erase_within="90d", tables={"t": {"key": "id"}})
     eu.replicate(), us.replicate()
-    assert us.status()["t"]["rows"] == 3 and "7776000" in str([*us.lake._context.current().records("folder_properties")])
+    assert us.status()["t"]["rows"] == 3 and erasure_limit(us) == 90 * 86400
     for options, message in ({"erase_within": False}, "can only shorten"), ({"keys": {"t": "v"}}, "another key"):
         with pytest.raises(RefusedError, match=message):
             eu.replicate(**options)
@@ -205,3 +213,46 @@ def test_restored_lake_gets_its_later_declaration_back(hosts):
     settle(eu, us)
     assert export_declaration(eu.lake._context)["schemas"] == {"sales": {"exclude": ["salaries"]}}
     assert not (has_secret(eu) or has_secret(us))
+
+
+@pytest.mark.exhaustive
+def test_table_keeps_its_limits_under_another_folder_or_name_and_beside_a_declared_key(hosts):
+    eu, us = hosts
+    eu["t"].create(ROWS), eu["salaries"].create(SECRETS), eu["private"].create(SECRETS)
+    declare(hosts, tables={"salaries": {"sites": ["eu"]}, "private": {"key": "id"}})
+    eu.replicate(exclude="private"), eu.replicate()
+    with pytest.raises(RefusedError, match="under which it has been replicated"):
+        eu.replicate(folder="/emea")
+    shutil.move(eu.path, renamed := eu.path.with_name("turnover"))
+    with pytest.raises(RefusedError, match="under which it has been replicated"):
+        eu.lake.replicate(renamed)
+    shutil.move(renamed, eu.path)
+    eu.rebuild("salaries", SECRETS), eu.replicate()
+    shutil.move(eu.path / "salaries", eu.path / "pay")
+    eu.replicate(), us.replicate()
+    assert us.contents().keys() == {"t"} and not has_secret(us)
+
+
+@pytest.mark.exhaustive
+def test_site_that_is_no_writer_settles_nothing_and_reports_its_own_table_and_another_key(hosts, mend):
+    eu, us = hosts
+    eu["t"].create(ROWS)
+    settle(eu, us)
+    declare(hosts, writers=["eu"], tables={"t": {"key": "id"}})
+    us["own"].create(ROWS)
+    eu.replicate(), us.replicate()
+    assert "lets only site eu write it" in us.problems["own"] and "it is replicated with no key" in us.problems["t"]
+    with pytest.raises(RefusedError, match="is not a writer of table"):
+        us.lake.settle_conflicts("t", keep="loser")
+    mend(eu, "t", "it is replicated with no key")
+    us.replicate(exclude="own"), eu.replicate()
+    assert (eu.problems, us.problems, shown(us)["t"]["key"]) == ({}, {}, ["id"])
+
+
+@pytest.mark.exhaustive
+def test_shortest_declared_erasure_limit_holds(hosts):
+    eu, us = hosts
+    eu["t"].create(ROWS)
+    eu.declare(erase_within="70d"), us.declare(erase_within="off")
+    settle(eu, us)
+    assert [erasure_limit(each) for each in hosts] == [70 * 86400] * 2

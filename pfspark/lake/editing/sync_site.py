@@ -136,8 +136,9 @@ class _LakeSite(LakeAccess):
 
     def declare_schema(self, spec: SchemaSpec) -> None:
         entry = self._context.organization_entry(self.org)
-        specs = specs_of(entry) | {name_of_folder(self.root_path): spec}
-        self._context.write_directory("organizations", {**entry, "schemas": specs_text(specs)})
+        specs, name = specs_of(entry), name_of_folder(self.root_path)
+        if name not in specs or specs[name].revision < spec.revision:
+            self._context.write_directory("organizations", {**entry, "schemas": specs_text(specs | {name: spec})})
 
     def create_folder(self) -> None:
         batch = start_batch(self._context, self.org, self.name)

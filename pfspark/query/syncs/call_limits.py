@@ -72,8 +72,10 @@ class CallLimits(BaseModel, frozen=True):
         """Return whether a table may replicate. Otherwise it is *local*."""
         if self.spec.excludes(name):
             return False
+        # Only a list of sites starts a table that calls have left out. Its key may be declared for the sake of other sites.
+        is_listed = name in self.spec.tables and self.spec.tables[name].sites is not None
         is_selected = not self.grants or matches_any(name, self.grants)
-        return name in self.started or name in self.spec.tables or (is_selected and not matches_any(name, self.exclude))
+        return name in self.started or is_listed or (is_selected and not matches_any(name, self.exclude))
 
     def grant_for(self, name: str) -> Grant:
         """Return what the calls that have covered a table were allowed to do or, if there were none, what any call was.

@@ -65,12 +65,12 @@ def make_call(request: SchemaRequest, recorder: HealthRecorder, renew: Renew, re
         )
         permissions = stored_limits.find_permissions(request, shared, predecessors, folders, listed or ())
         request = replace(request, permissions=permissions)
-        request, folders = obey_files(request, shared, folders, listed or (), result)
+        catch_up = CatchUp(shared, folders.by_table, may_wait=options.wait)
+        request, folders = obey_files(request, shared, folders, listed, catch_up, result)
         if not options.verify:  # the limits must hold even if the call is killed
             recorder.update(limits=permissions.limits)
         names = {name.lower() for name in (*(listed or ()), *folders.by_table) if request.schema.can_have(name)}
         result.omissions = _describe_omissions(request, names)
-        catch_up = CatchUp(shared, folders.by_table, may_wait=options.wait)
         members = find_members(request, listed, folders, shared, catch_up, pool, result)
         catch_up.check(request.selects)
         has_tables = bool(members or result.by_table)
@@ -245,9 +245,9 @@ def _give_sign_of_life(
     is_same = is_recent and problems == last.problems and sweeps == recorder.health.sweeps
     is_same &= last.model_copy(update=exclusions) == last
     is_same &= (call.local, call.unlisted, call.noted) == (last.local, last.unlisted, last.noted)
-    guarded = {name.lower(): name for name in listed if is_guarded(request, name.lower())}
-    if not (is_same and guarded.keys() - result.ignored.keys() - problems.keys() <= {*last.local_ids, *call.local}):
-        # The ID of a table that is gone is kept, because it may have been moved out of the schema for a while.
-        call = call.model_copy(update={"local_ids": last.local_ids | delta_ids(request, guarded)})
-        is_same = False
+    # The ID of a table that is gone is kept, because it may have been moved out of the schema for a while.
+    ids = last.local_ids | {name: id for name, id in result.table_ids.items() if is_guarded(request, name)}
+    if not (is_same := is_same and ids == last.local_ids):
+        local = {name.lower(): name for name in listed if name.lower() in call.local and is_guarded(request, name.lower())}
+        call = call.model_copy(update={"local_ids": ids | delta_ids(request, local)})
     recorder.record_pass(len(problems), problems, call=last if is_same else call, sweeps=sweeps, awaited=awaited)

@@ -21,6 +21,7 @@ class CallResult:
         unmatched: The warning about each pattern of `exclude` that matches no name.
         notes: The warnings that only one call gives, each by a subject that stays the same while it applies.
         problems: The problems of the tables that have no health of their own.
+        table_ids: The Delta ID of each table that has been read.
         verified: The outcome of each verification by the ID of the table's sync.
         declined: The tables that must stay local from now on: a first pass was rejected, or an excluded table was renamed.
         omissions: The message about what only the limits of earlier calls have kept this one from doing, if anything.
@@ -32,6 +33,7 @@ class CallResult:
     unmatched: dict[str, str] = field(default_factory=dict)
     notes: dict[str, str] = field(default_factory=dict)
     problems: dict[str, str] = field(default_factory=dict)
+    table_ids: dict[str, str] = field(default_factory=dict)
     verified: dict[str, Verification | PfsparkError] = field(default_factory=dict)
     declined: list[str] = field(default_factory=list)
     omissions: str | None = None
@@ -51,6 +53,8 @@ class CallResult:
             self.by_table[member.name] = outcome.result
         if outcome.result and outcome.result["problem"] and not outcome.is_recorded:
             self.problems[member.name] = outcome.result["problem"]
+        if member.observed and member.observed.table:
+            self.table_ids[member.name] = member.observed.table.detail.id
         if outcome.is_declined:
             self.declined.append(member.name)
         if outcome.verified:

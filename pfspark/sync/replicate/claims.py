@@ -5,7 +5,7 @@ A schema's folder holds its replicated tables.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable
+from collections.abc import Collection
 from itertools import count
 
 from pfspark.errors import RefusedError
@@ -17,7 +17,7 @@ from pfspark.sync.table.state import moves
 
 
 def find_predecessors(
-    site: Site, schema: Schema, own: Health, syncs: Collection[Health], names: Iterable[str], commands: Commands
+    site: Site, schema: Schema, own: Health, syncs: Collection[Health], names: Collection[str], commands: Commands
 ) -> list[Health]:
     """Check that no other schema uses this schema's folder, and return the health of the schema's former locations.
 
@@ -36,9 +36,8 @@ def find_predecessors(
     """
     # Only a schema's health has a `call`. Its `moved_from` lists the former locations that an earlier call has accepted.
     others = [each for each in syncs if each.call and each.id != own.id and each.folder.lower() == site.root_path.lower()]
-    present = {name.lower(): name for name in names}
     for other in (each for each in others if each.id not in own.moved_from):
-        if not _has_moved(site, schema, [each for each in syncs if each.parent == other.id], present):
+        if not has_moved(site, schema, [each for each in syncs if each.parent == other.id], names):
             raise RefusedError(
                 f"Schema {schema.shown} has the same name as {plain_name(other.target)}, which this lake already replicates "
                 f"through {site.root_path}. Nothing was changed. If that schema is no longer replicated, "
@@ -55,14 +54,14 @@ def _free_folder(path: str, syncs: Collection[Health]) -> str:
     return next(f"{path}_{number}" for number in count(2) if f"{path}_{number}".lower() not in used)
 
 
-def _has_moved(site: Site, schema: Schema, tables: Collection[Health], present: dict[str, str]) -> bool:
+def has_moved(site: Site, schema: Schema, tables: Collection[Health], names: Collection[str]) -> bool:
     """Return whether another recorded schema is in fact this one, before it was moved or renamed.
 
     That requires that at least one of its `tables` is now found in this schema, and that none remains as a separate table at the
-    old place. An absent directory alone is no evidence of a move: its volume may not be mounted. `present` maps the lower-case
-    names in this schema to their spelling.
+    old place. An absent directory alone is no evidence of a move: its volume may not be mounted. `names` are those in this
+    schema.
     """
-    has_evidence = False
+    present, has_evidence = {name.lower(): name for name in names}, False
     for health in tables:
         name = present.get(schema.name_in(health.target).lower())
         table = moves.open_named(site, schema.table(name).sql) if name else None

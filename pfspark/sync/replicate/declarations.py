@@ -8,8 +8,11 @@ from difflib import get_close_matches
 
 from pfspark.config.schema_specs import name_of_folder
 from pfspark.errors import RefusedError
-from pfspark.sync.replicate import departures, replica_lists
+from pfspark.model.units import did_you_mean
+from pfspark.query.syncs.call_limits import matches
+from pfspark.sync.replicate import claims, departures, replica_lists
 from pfspark.sync.replicate.call_result import CallResult
+from pfspark.sync.replicate.catch_up import CatchUp
 from pfspark.sync.replicate.disguised_tables import SIMILARITY
 from pfspark.sync.replicate.member import Shared
 from pfspark.sync.replicate.request import SchemaRequest
@@ -18,52 +21,62 @@ from pfspark.sync.store import SchemaFolders
 
 
 def obey_files(
-    request: SchemaRequest, shared: Shared, folders: SchemaFolders, listed: Collection[str], result: CallResult
-) -> tuple[SchemaRequest, SchemaFolders]:
+    request: SchemaRequest, shared: Shared, folders: SchemaFolders, listed: Collection[str] | None, catch_up: CatchUp,
+    result: CallResult,
+) -> tuple[SchemaRequest, SchemaFolders]:  # fmt: skip
     """Edit the replica lists, and end the replication of the tables that have left this site.
 
     Return the request, which no longer selects the tables that this site may not have, and the folders as they are now. `listed`
-    has the names in the schema. A dry run and a verification change nothing.
+    has the names in the schema, or is None if that does not exist. A dry run and a verification change nothing.
 
     Raises:
-        RefusedError: If the call names a key that the file contradicts, or the file seems to misspell the schema's name.
+        RefusedError: If the call names a key that the file contradicts, or the file seems to declare the schema under another name.
     """
-    _require_spelled_right(request, shared)
+    _require_own_declaration(request, shared, listed or ())
     _require_declared_keys(request)
     files, may_edit = replica_lists.read_files(request, folders), not (request.options.verify or request.options.dry_run)
     if may_edit:
-        has_published = replica_lists.publish_declaration(request, folders)
-        if replica_lists.shorten_lists(request, shared, files, folders, result) or has_published:
+        has_published = replica_lists.publish_declaration(request, folders, catch_up)
+        if replica_lists.shorten_lists(request, shared, files, folders, catch_up, result) or has_published:
             folders, result.has_edits = request.site.read_folders(), True
     recorded = (request.schema.name_in(each.target) for each in shared.of_tables)
-    names = {name.lower() for name in (*listed, *folders.by_table, *recorded)}
+    names = {name.lower() for name in (*(listed or ()), *folders.by_table, *recorded)}
     unlisted = replica_lists.find_unlisted(files, names, folders)
     request = replace(request, permissions=replace(request.permissions, unlisted=unlisted))
-    if may_edit:
+    if may_edit and listed is not None:  # the tables of a schema that is only unmounted may have unsent changes
         departures.forget_departed(request, shared, files, folders, result)
-    departures.note_local_tables(request, files, listed, result)
+    departures.note_local_tables(request, files, listed or (), result)
     result.notes |= _doubts(request, files, names)
     return request, folders
 
 
-def _require_spelled_right(request: SchemaRequest, shared: Shared) -> None:
-    """Raise RefusedError if the schema is undeclared, but a declaration that no sync uses resembles its name or its folder.
+def _require_own_declaration(request: SchemaRequest, shared: Shared, listed: Collection[str]) -> None:
+    """Raise RefusedError if the schema is undeclared, but another declaration seems to be meant for it.
 
     All its tables and columns would otherwise go to all sites, which cannot be undone.
     """
-    specs = request.site.declared_schemas()
-    if request.spec.revision or not specs:
-        return
-    used = {name_of_folder(each.folder) for each in shared.known.values() if each.call}
-    own = {request.declared_name, request.schema.name}
-    for name in sorted(name for name, spec in specs.items() if name not in used and not spec.is_empty):
-        # People also write the catalog or the directory before the name.
-        if get_close_matches(name.replace("/", ".").rpartition(".")[2], own, cutoff=SIMILARITY):
+    declared = [name for name, spec in sorted(request.site.declared_schemas().items()) if not spec.is_empty]
+    for name in declared if request.spec.is_empty else ():
+        if cause := _reason_to_mean(request, shared, name, listed):
             raise RefusedError(
                 f"Schema {request.schema.shown} was not replicated, because the organization's file declares [schemas.{name}], "
-                f"which resembles it. Correct that name and apply the file with --prune or, if it is another schema, add "
-                f"[schemas.{request.declared_name}]. To print the file, {request.commands.of_lake('show')}."
+                f"{cause}, and no [schemas.{request.declared_name}]. Declare that too, for example with its sites, or pass the "
+                f"--folder that is declared. To print the file, {request.commands.of_lake('show')}."
             )
+
+
+def _reason_to_mean(request: SchemaRequest, shared: Shared, name: str, listed: Collection[str]) -> str | None:
+    """Return a clause about why the declaration with this name seems to be meant for the call's schema, or None."""
+    syncs = [each for each in shared.known.values() if each.call and name_of_folder(each.folder) == name]
+    if not syncs:
+        written = name.replace("/", ".").rpartition(".")[2]  # people also write the catalog or the directory before the name
+        is_similar = get_close_matches(written, {request.declared_name, request.schema.name}, cutoff=SIMILARITY)
+        return "which resembles it" if is_similar else None
+    for former in () if shared.of_tables else syncs:
+        tables = [each for each in shared.known.values() if each.parent == former.id]
+        if former.target == request.schema.target or claims.has_moved(request.site, request.schema, tables, listed):
+            return "under which it has been replicated"
+    return None
 
 
 def _require_declared_keys(request: SchemaRequest) -> None:
@@ -85,6 +98,9 @@ def _doubts(request: SchemaRequest, files: SiteFiles, names: Collection[str]) ->
         subject = f"file {site} {files.limits[site].spec.revision} {request.spec.revision}"
         text = f"The file of site {site} declares schema {schema} differently. Apply the same file at all sites."
         yield subject, f"{text} To print this site's, {show}."
+    for pattern in (each for each in request.spec.exclude or () if not any(matches(name, each) for name in names)):
+        text = f"No table of {schema} matches the pattern {pattern}, which the file excludes.{did_you_mean(pattern, names)}"
+        yield f"unmatched {pattern}", f"{text} To print the file, {show}."
     undeclared = [each for each in names if each not in request.spec.tables]
     for name in (each for each in request.spec.tables if each not in names):
         for similar in get_close_matches(name, undeclared, 1, SIMILARITY):

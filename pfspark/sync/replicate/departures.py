@@ -7,8 +7,8 @@ from collections.abc import Collection
 from pyspark.sql import DataFrame
 from pyspark.sql import functions as F
 
-from pfspark.errors import PfsparkError
-from pfspark.model.constants import Action, Reason
+from pfspark.errors import OtherWriterError, PfsparkError
+from pfspark.model.constants import Action, Reason, ReplicaStatus
 from pfspark.query.syncs.sync_health import Health
 from pfspark.spark.graph.dag import rule
 from pfspark.sync.control.health import forget
@@ -16,43 +16,64 @@ from pfspark.sync.replicate.call_result import CallResult
 from pfspark.sync.replicate.member import Shared
 from pfspark.sync.replicate.request import SchemaRequest
 from pfspark.sync.replicate.site_files import SiteFiles
-from pfspark.sync.store import SchemaFolders, TableFolder
+from pfspark.sync.store import SchemaFolders, Site, TableFolder
+from pfspark.sync.table.delta.view import TableView
 from pfspark.sync.table.remedies import as_problem, completing_errors
 from pfspark.sync.table.state import moves
-from pfspark.sync.table.state.records import Records
+from pfspark.sync.table.state.pass_state import State
 from pfspark.sync.table.table_sync import reporting_failures
 
 
 def forget_departed(request: SchemaRequest, shared: Shared, files: SiteFiles, folders: SchemaFolders, result: CallResult) -> None:
-    """Delete the records and the health of each table that this site has replicated, and may no longer have.
-
-    The records would keep its keys and batches in the lake. They stay, with a problem in `result`, while the table has changes
-    that were never sent, so that listing the site again sends them.
-    """
+    """End the replication of each table that this site has replicated, and may no longer have."""
     for health in shared.of_tables:
         name = request.schema.name_in(health.target).lower()
-        if name not in request.permissions.unlisted:
-            continue
-        shown, cause, folder = request.schema.show(name), files.describe_objection(name), folders.by_table.get(name)
-        try:
-            with completing_errors(shown, request.commands), reporting_failures(f"Table {shown} cannot be read"):
-                records = moves.records_of(request.site, health) if health.table else None
-                if records and not files.is_withdrawn(name) and _has_unsent_changes(request, health, records, folder):
-                    result.add_problem(name, _unsent_problem(request, name, cause))
-                    continue
-                shared.renew()
-                if records:
-                    records.remove_all()
-                forget(request.site.tables, health)
-        except PfsparkError as error:
-            result.add_problem(name, str(error))
-            continue
-        if superseded := folder and not files.is_withdrawn(name) and folder.superseded_of(request.site.name):
-            request.site.delete_folders(superseded)
+        if name in request.permissions.unlisted and name not in result.problems:
+            shown = request.schema.show(name)
+            try:
+                with completing_errors(shown, request.commands), reporting_failures(f"Table {shown} cannot be read"):
+                    shared.renew()
+                    _depart(request, files, name, health, folders.by_table.get(name), result)
+            except OtherWriterError:
+                raise
+            except PfsparkError as error:
+                result.add_problem(name, str(error))
+
+
+def _depart(
+    request: SchemaRequest, files: SiteFiles, name: str, health: Health, folder: TableFolder | None, result: CallResult
+) -> None:
+    """Delete the records and the health of a table, which would keep its keys and batches in the lake.
+
+    At a site that was taken off the table's list, they stay until another site has all its changes. If some were never sent, that
+    is a problem in `result`, and listing the site again sends them.
+    """
+    site, cause, fate = request.site, files.describe_objection(name), "It stays as it is"
+    records = moves.records_of(site, health) if health.table else None
+    if folder and records and records.states and not files.is_withdrawn(name):
+        table = moves.open_named(site, health.target)
+        if table and (_has_unsent_changes(table, records.states[0]) or _has_refused_posts(site, folder)):
+            result.add_problem(name, _unsent_problem(request, name, cause))
+            return
+        if _keeps_replica(site, folder):
+            return
+        if superseded := folder.superseded_of(site.name):  # no other site has merged what it has sent there
+            site.delete_folders(superseded)
             result.has_edits = True
-        is_only_copy = files.is_withdrawn(name) or not (records and records.states) or superseded
-        fate = "It stays as it is" if is_only_copy else "The other sites have its changes, so it can be dropped here"
-        result.notes[_subject(name)] = as_problem(shown, f"it is no longer replicated, because {cause}. {fate}")
+        elif table:
+            fate = "Another site has its changes, so it can be dropped here"
+    if records:
+        records.remove_all()
+    forget(site.tables, health)
+    result.notes[f"departed {name}"] = as_problem(
+        request.schema.show(name), f"it is no longer replicated, because {cause}. {fate}"
+    )
+
+
+def _keeps_replica(site: Site, folder: TableFolder) -> bool:
+    """Return whether the rounds keep this site's replica, because no other has confirmed that it has all its changes."""
+    kept = [ReplicaStatus.ACTIVE, ReplicaStatus.DELETE_PENDING]
+    return site.current().exists("replicas", org=site.org, store=site.name, folder=folder.store.root, standing=kept)
 
 
 def note_local_tables(request: SchemaRequest, files: SiteFiles, listed: Collection[str], result: CallResult) -> None:
@@ -60,30 +81,20 @@ def note_local_tables(request: SchemaRequest, files: SiteFiles, listed: Collecti
     for name in map(str.lower, listed):
         if name in request.permissions.unlisted and not request.spec.excludes(name) and name not in result.problems:
             note = as_problem(request.schema.show(name), f"it stays local, because {files.describe_objection(name)}")
-            result.notes.setdefault(_subject(name), note)
+            result.notes[f"unlisted {name}"] = note
 
 
-def _subject(name: str) -> str:
-    return f"unlisted {name}"
-
-
-def _has_unsent_changes(request: SchemaRequest, health: Health, records: Records, folder: TableFolder | None) -> bool:
-    """Return whether a table still exists, and may have changes of its users that no pass has sent."""
-    if not records.states or (table := moves.open_named(request.site, health.target)) is None:
-        return False
-    state = records.states[0]
+def _has_unsent_changes(table: TableView, state: State) -> bool:
+    """Return whether a table may have changes of its users that no pass has sent, given its last state."""
     if state.is_intended or state.table.commit is None or not state.has_sent_all_edits or table.detail.id != state.table.table_id:
         return True
     later = table.with_history_of(state.table.commit).history.after(state.table.commit.version)
     is_complete = len(later) == table.commit.version - state.table.commit.version
-    return not is_complete or any(each.changes_rows and not each.marker for each in later) or _has_refused_posts(request, folder)
+    return not is_complete or any(each.changes_rows and not each.marker for each in later)
 
 
-def _has_refused_posts(request: SchemaRequest, folder: TableFolder | None) -> bool:
+def _has_refused_posts(site: Site, folder: TableFolder) -> bool:
     """Return whether batches of this site were still waiting for a round when its replica was removed, and so were refused."""
-    site = request.site
-    if folder is None:
-        return False
     lookup, of_replica = site.current(), {"org": site.org, "store": site.name, "folder": folder.store.root}
     receipts = lookup.history("receipts", "reason", "round", **of_replica, type=Action.POST)
     rounds = lookup.evaluator.collect(_last_rounds(receipts.node)).to_pylist()

@@ -26,7 +26,7 @@ def misspelled_exclusions(patterns: Iterable[str], new: Collection[str], known: 
     {'salaries': 'salarys', 'pay': 'hr,pay/'}
     """
     exact = (each for each in patterns if not glob.has_magic(each) and not any(matches(name, each) for name in known))
-    meant = ((each, part.strip(" /").rpartition("/")[2]) for each in exact for part in each.split(","))
+    meant = ((each, part.strip(" /").replace(".", "/").rpartition("/")[2]) for each in exact for part in each.split(","))
     return {name: pattern for pattern, part in meant for name in get_close_matches(part, new, 1, SIMILARITY)}
 
 

@@ -60,11 +60,17 @@ def find_members(
     receives = any(options.refill or request.permissions.of(name).options.receives for name in folders)
     if listed is None and receives and not (options.dry_run or options.verify):
         discovery.create_schema(site.tables.spark, schema)
-    without_folder = [name for name in local if name not in folders and request.permissions.of(name).options.sends]
+    permissions = {name: request.permissions.of(name) for name in local if name not in folders}
+    without_folder = [name for name, each in permissions.items() if each.options.sends or not each.is_writer]
     without_folder = _without_misspelled(request, without_folder, names, last, result)
     guarded_ids = {id: name for name, id in last.local_ids.items() if is_guarded(request, name)} if last else {}
     row_counts = pool.map(lambda name: _examine(request, local[name], guarded_ids, result), without_folder)
     new = {name: rows for name, rows in zip(without_folder, row_counts, strict=True) if rows is not None}
+    for name in [name for name in new if not permissions[name].is_writer]:
+        del new[name]
+        remedy = f"Create it there. To keep it local, {request.commands.repeat('--exclude', glob.escape(name))}"
+        cause = f"it has not arrived from another site, and {describe_writers(permissions[name].spec)}"
+        result.add_problem(name, request.problem(name, cause, remedy))
     if _add_folders(request, new, all_folders, shared, catch_up, result):
         folders, result.has_edits = _selected(request, site.read_folders().by_table), True
     # A directory that was dropped keeps the letter case under which it has records.
@@ -108,7 +114,7 @@ def _add_folders(
             shared.renew()
             if request.spec.revision and not folders.exists:
                 request.site.create_folder()
-                publish_declaration(request, request.site.read_folders())
+                publish_declaration(request, request.site.read_folders(), catch_up)
             request.site.add_folders(replicas, joined)
             return True
     return False
@@ -172,8 +178,7 @@ def _without_misspelled(
         start, exclude = request.commands_for(name).repeat(), request.commands.repeat("--exclude", glob.escape(name))
         cause = f"it was not sent, because the excluded name {pattern} resembles it, and matches no table"
         result.add_problem(name, request.problem(name, cause, f"To replicate it, {start}. To exclude it, {exclude}"))
-    restricted = (glob.escape(name) for name, each in request.spec.tables.items() if each.is_restricted)
-    in_file = misspelled_exclusions([*(request.spec.exclude or ()), *restricted], unnamed, names)
+    in_file = misspelled_exclusions([*(request.spec.exclude or ()), *map(glob.escape, request.spec.tables)], unnamed, names)
     for name, pattern in in_file.items():
         cause = f"it was not sent, because the name {pattern} in the organization's file resembles it, and matches no table"
         remedy = f"Correct the file, and apply it with --prune. If it is right, {request.commands_for(name).repeat()}"
@@ -235,4 +240,4 @@ def _members(
             is_full=request.options.verify, is_policy_exempt=request.is_policy_exempt, is_keyless=permission.is_keyless,
             inherits_access=True, is_writer=permission.is_writer, has_one_writer=permission.spec.has_one_writer,
         )  # fmt: skip
-        yield Member(name, of_table, each.folder, each.creator, each.superseded_of(request.site.name))
+        yield Member(name, of_table, each.folder, each.creator, each.superseded_of(request.site.name), permission.spec.key)

@@ -5,14 +5,14 @@ from __future__ import annotations
 import logging
 import math
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, replace
 from typing import NamedTuple
 
 from pfspark.errors import OtherWriterError, PfsparkError, RefusedError
 from pfspark.model.units import counted
-from pfspark.query.syncs.sync_health import Health
+from pfspark.query.syncs.sync_health import Health, TableFacts
 from pfspark.spark.execution.evaluator import Evaluator
 from pfspark.spark.runtime.quiet_logging import suppress_error_logs
 from pfspark.storage.failures import SPARK_ERRORS, short_cause
@@ -70,6 +70,7 @@ class Member:
         name: Its name in lower case.
         creator: The store that has created the folder.
         superseded: The IDs of the folders that this store has created for it although another store had created one.
+        declared_key: The key that the site's file gives it, if any.
         observed: What `observe_all` has read of the table and its folder, or None if the pass must read them itself.
     """
 
@@ -78,6 +79,7 @@ class Member:
     folder: Folder
     creator: str
     superseded: Sequence[str]
+    declared_key: tuple[str, ...] | None
     observed: Observation | None = None
 
     @property
@@ -241,6 +243,7 @@ def make_pass(member: Member, shared: Shared) -> Outcome:
                 log.report(_waiting_for_first_rows(member))
             else:
                 run_pass(attempt, Supervisor(log, renew, holds, shared.clock_warnings), observed)
+            log.report(*_other_key(member, log.facts))
             log.facts = log.facts and shared.cross_check.check(holds.health, log.facts, member.folder, request.commands)
         return log
 
@@ -319,6 +322,14 @@ def _waiting_for_first_rows(member: Member) -> Notice:
         "Keep replicating there. Starting without them can bring deleted rows back, and doubles the equal rows of a table "
         f"without a key. If site {member.creator} will send none, {member.request.commands.repeat('--no-wait')}",
     )
+
+
+def _other_key(member: Member, facts: TableFacts | None) -> Iterator[Notice]:
+    """Yield a notice if the table is replicated with another key than the file declares."""
+    if facts and facts.key is not None and member.declared_key not in (None, tuple(sorted(map(str.lower, facts.key)))):
+        request, key = member.request, f"the key {', '.join(facts.key)}" if facts.key else "no key"
+        remedy = request.commands.reseed() if request.is_writer else f"reseed it at a writer, and {request.commands.repeat()}"
+        yield Notice(f"it is replicated with {key}, and not as the organization's file declares", f"To change that, {remedy}")
 
 
 def _recorder(member: Member, shared: Shared) -> HealthRecorder:

@@ -6,15 +6,18 @@ The rounds do the rest: a site that is taken off a list erases its replica once 
 from __future__ import annotations
 
 from collections.abc import Collection
+from datetime import timedelta
 
 from pfspark.config.schema_specs import SchemaSpec
 from pfspark.sync.control.other_sites import syncs_of_others
 from pfspark.sync.replicate import erasure, stored_limits
 from pfspark.sync.replicate.call_result import CallResult
+from pfspark.sync.replicate.catch_up import CatchUp
 from pfspark.sync.replicate.member import Shared
 from pfspark.sync.replicate.request import SchemaRequest
 from pfspark.sync.replicate.site_files import SiteFiles
 from pfspark.sync.store import SchemaFolders, TableFolder
+from pfspark.sync.table.remedies import keep_replicating
 
 
 def read_files(request: SchemaRequest, folders: SchemaFolders) -> SiteFiles:
@@ -32,33 +35,41 @@ def find_unlisted(files: SiteFiles, names: Collection[str], folders: SchemaFolde
     return {name for name in names if files.site not in files.allowed(name) and not is_leaving(name)}
 
 
-def publish_declaration(request: SchemaRequest, folders: SchemaFolders) -> bool:
+def publish_declaration(request: SchemaRequest, folders: SchemaFolders, catch_up: CatchUp) -> bool:
     """Tell the other sites this site's declaration if it has changed. Return whether that has submitted an edit.
 
-    It must precede the edits that follow from it, so that no site takes them for a mistake. Its erasure limit is set only now,
-    because sites whose files disagree would otherwise keep setting theirs.
+    It must precede the edits that follow from it, so that no site takes them for a mistake. A lake that was restored first
+    waits for its hierarchy, which may have a later declaration, and then takes that one.
     """
     site, spec = request.site, request.spec
-    if spec != site.declared_schemas().get(request.declared_name, SchemaSpec()):
+    if spec.revision > site.declared_schemas().get(request.declared_name, SchemaSpec()).revision:
         site.declare_schema(spec)
     published = stored_limits.of_all_sites(folders)[site.name].spec
-    if spec == published or not folders.exists or site.runner.is_rolled_back(site.org):
+    if spec == published or not folders.exists or site.runner.is_rolled_back(site.org) or catch_up.lacks_folder_edits:
         return False
     if spec.erase_within != published.erase_within:
-        site.set_erase_within(spec.erasure_limit if spec.erase_within else erasure.DEFAULT_LIMIT)
+        site.set_erase_within(_erasure_limit(read_files(request, folders)))
     return stored_limits.store_in_folder(request, request.permissions.limits, folders)
 
 
-def shorten_lists(request: SchemaRequest, shared: Shared, files: SiteFiles, folders: SchemaFolders, result: CallResult) -> bool:
+def _erasure_limit(files: SiteFiles) -> timedelta | None:
+    """Return the shortest limit that any file declares, None if they only turn erasure off, and otherwise the default."""
+    specs = [each.spec for each in files.limits.values() if each.spec.erase_within]
+    return min(filter(None, (each.erasure_limit for each in specs)), default=None if specs else erasure.DEFAULT_LIMIT)
+
+
+def shorten_lists(
+    request: SchemaRequest, shared: Shared, files: SiteFiles, folders: SchemaFolders, catch_up: CatchUp, result: CallResult
+) -> bool:
     """Delete the folders of the tables that this site's file excludes, and take the sites off the lists that should not be there.
 
     Return whether that has submitted an edit. A table whose list cannot be honoured gets a problem in `result`.
     """
-    site, removed, deleted = request.site, dict[str, frozenset[str]](), list[str]()
+    site, removed, deleted = request.site, dict[str, frozenset[str]](), dict[str, list[str]]()
     in_use = {name for each in shared.known.values() if each.table for name in each.folder_names}
     for name, each in folders.by_table.items():
         if request.spec.excludes(name):
-            deleted += [each.store.root, *each.superseded]
+            deleted[name] = [each.store.root, *each.superseded]
         elif not files.is_withdrawn(name):
             is_used = not in_use.isdisjoint({each.store.root, each.store.root_path.lower()})
             if sites := _to_remove(files, name, each, is_used=is_used):
@@ -66,16 +77,22 @@ def shorten_lists(request: SchemaRequest, shared: Shared, files: SiteFiles, fold
             elif not files.allowed(name) and request.selects(name):
                 remedy = f"Apply the same file at all sites. To print this site's, {request.commands.of_lake('show')}"
                 result.add_problem(name, request.problem(name, "the files of the sites agree on no site for it", remedy))
-    for name in report_older_sites(request, files, [name for name, sites in removed.items() if sites != {site.name}], result):
-        del removed[name]
-    if not (removed or deleted) or site.runner.is_rolled_back(site.org):
+    affecting_others = [*deleted, *(name for name, sites in removed.items() if sites != {site.name})]
+    if not (removed or deleted):
         return False
+    if site.runner.is_rolled_back(site.org) or catch_up.lacks_folder_edits:  # the lake may have an outdated file
+        cause = "its sites are about to change, and this site must first catch up with the others"
+        for name in affecting_others:
+            result.add_problem(name, request.problem(name, cause, keep_replicating(request.commands)))
+        return False
+    for name in report_older_sites(request, files, affecting_others, result):
+        del (deleted if name in deleted else removed)[name]
     shared.renew()
     if removed:
         site.remove_replicas({folders.by_table[name].store.root: sorted(sites) for name, sites in removed.items()})
     if deleted:
-        site.delete_folders(deleted)
-    return True
+        site.delete_folders([each for ids in deleted.values() for each in ids])
+    return bool(removed or deleted)
 
 
 def _to_remove(files: SiteFiles, name: str, folder: TableFolder, *, is_used: bool) -> frozenset[str]:
@@ -100,7 +117,7 @@ def report_older_sites(request: SchemaRequest, files: SiteFiles, names: Collecti
     older = {site for site, syncs in others.items() if any(each.call and each.limits is None for each in syncs or ())}
     affected = {name: " and ".join(sorted(sites & older)) for name, sites in unlisted.items() if sites & older}
     for name, sites in affected.items():
-        cause = f"it was not sent, because site {sites} is not listed for it, but runs an older release that takes every table"
-        remedy = f"Upgrade pfspark there, and make one call. Then {request.commands_for(name).repeat()}"
+        cause = f"it is not replicated, because site {sites} may not have it, but runs an older release that takes every table"
+        remedy = f"Upgrade pfspark there, and make one call. Then {request.commands.repeat()}"
         result.add_problem(name, request.problem(name, cause, remedy))
     return [*affected]
