@@ -187,9 +187,27 @@ mistaken = prices()
 spark.sql(f"RESTORE TABLE {tables['paris']} TO VERSION AS OF {good_version}")
 replicate("paris", "redmond")
 restored = prices()
+restored
+
+# COMMAND ----------
+# MAGIC %md
+# MAGIC ## Keep a column at one site
+# MAGIC
+# MAGIC The customers' names must stay in Redmond. Both sites declare which columns replicate and who may write, before the table
+# MAGIC exists. The names then enter no lake. See `pfspark docs sharing`.
+
+# COMMAND ----------
+
+declared = {"sales": {"tables": {"customers": {"key": "id", "columns": ["id", "country"], "writers": ["redmond"]}}}}
+for lake in lakes.values():
+    lake.apply(organization | {"schemas": declared})
+customers = {site: "customers".join(table.rsplit("products", 1)) for site, table in tables.items()}
+spark.sql(f"CREATE TABLE {customers['redmond']} USING delta AS SELECT 1 AS id, 'FR' AS country, 'first customer' AS name")
+replicate("redmond", "paris")
+shared_columns = {site: spark.table(table).columns for site, table in customers.items()}
 for lake in lakes.values():
     lake.close()
-restored
+shared_columns
 
 # COMMAND ----------
 # MAGIC %md

@@ -119,6 +119,7 @@ def test_table_notebook_merges_an_outage_and_undoes_a_mistake(spark: SparkSessio
     assert [*namespace["mistaken"].values()] == [dict.fromkeys(merged, 0)] * 2
     assert namespace["conflicts"][["sku", "price", "_store"]].values.tolist() == [["desk", 130, "redmond"]]
     assert namespace["unsettled"] == 0
+    assert namespace["shared_columns"] == {"redmond": ["id", "country", "name"], "paris": ["id", "country"]}
     assert namespace["with_gap"]["paris"] == {"applied": "paris:1,redmond:1:3", "missing": "redmond:2"}
     steps = namespace["backfill_steps"].values.tolist()
     assert steps == [["heard", "redmond", 2, 2, None], ["asked", "redmond", 2, 2, "redmond"]]

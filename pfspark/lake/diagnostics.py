@@ -15,7 +15,7 @@ from pfspark.errors import LakeError, UsageError
 from pfspark.lake.context import LakeContext, When
 from pfspark.lake.queries import to_dataframe
 from pfspark.lake.reading.snapshots import check_org_exists, check_queryable, open_reader
-from pfspark.lake.record_queries import check_if_empty
+from pfspark.lake.record_queries import check_if_empty, query_records
 from pfspark.model.constants import HIERARCHY
 from pfspark.model.output_schemas import RECORD_SCHEMAS, JsonRecord
 from pfspark.model.units import unknown_name
@@ -147,6 +147,17 @@ def why_records(
     from pfspark.query.explain import lake_queries
 
     return lake_queries.why_records(*_why(context, item, folder, store, as_of, org))
+
+
+def describe_unlisted(context: LakeContext, store: str, folder: str, *, as_of: When = None, org: str | None = None) -> str | None:
+    """Return why a store misses nothing of a folder if it is on none of this lake's copies of its replica list, or else None."""
+    lists = [each["replicas"] for each in query_records(context, "folders", as_of, org=org, folder=folder)]
+    if not (listed := sorted({peer for each in lists for peer in each})) or store in listed:
+        return None
+    return (
+        f"{store} gets nothing of {folder}, because it is not on its replica list ({', '.join(listed)}). For a table, that "
+        f"follows from `sites` in the organization's file, and from what the calls of {store} leave out."
+    )
 
 
 def trace_records(

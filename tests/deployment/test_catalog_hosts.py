@@ -73,3 +73,10 @@ def test_large_tables_store_only_the_records_of_changed_rows_and_erase_their_val
     ]
     assert seen["erasure"] == [[2, 2], [0, 2], [0, 2]]
     assert (seen["differing"], seen["records"]) == ([0, 0], [3, 3])
+
+
+@pytest.mark.exhaustive
+def test_declared_sites_writers_and_columns_hold(service):
+    seen = run_script(service, "catalog_sharing.py")
+    assert seen["results"] == [{"rows_sent": 1}, {"rows_written": 1}, {}, {"rows_sent": 1}, {"rows_written": 1}, *[{}] * 4]
+    assert seen["rows"] == {"eu": [[1, "DE", "secret"]], "us": [[1, "DE"]]} and seen["records"] == 0

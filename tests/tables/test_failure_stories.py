@@ -161,10 +161,29 @@ class Play:
             misdate_last_commit(self.victim[story.table])
         self.later_events(self.victim), self.call(self.victim)
 
+    def removed_site(self):
+        """One file removes the victim, which may have changes that it has not sent. The others' files never do."""
+        self.begin()
+        self.earlier_events(self.first, 1), self.call(self.first, self.victim)
+        self.earlier_events(self.victim, 2)
+        self.first.declare(sites=[self.first.host, self.last.host]), self.note("removal")
+        self.call(self.first, self.victim, self.last, self.victim, self.first, self.victim)
+        self.later_events(self.first, self.last), self.call(self.first, self.last)
+        self.first.declare(prune=True), self.note("return")
+
+    def switched_writer(self):
+        """The files name different writers for a while, and users write at all sites."""
+        self.begin()
+        self.earlier_events(self.first, 1), self.call(self.first, self.victim)
+        self.earlier_events(self.victim, 2)
+        self.victim.declare(writers=[self.first.host]), self.first.declare(writers=[self.victim.host]), self.note("no writer")
+        self.call(*self.sites), self.later_events(*self.sites), self.call(*self.sites), self.check_waits(self.victim)
+        self.victim.declare(prune=True), self.first.declare(prune=True), self.note("all write")
+
 
 FAILURES = (
     "outage", "restored_lake", "restored_machine", "rejoin", "rejoin_after_erasure", "late_join", "pruning", "erasure_sweep",
-    "wrong_clock",
+    "wrong_clock", "removed_site", "switched_writer",
 )  # fmt: skip
 
 

@@ -1,7 +1,10 @@
 """The organization's file says which tables go to which site, and who may write them."""
 
+import json
 import logging
 import shutil
+import subprocess
+import sys
 
 import pytest
 
@@ -12,6 +15,7 @@ from pfspark.lake.syncs import Syncs
 from tests.support.failures import Snapshot
 from tests.support.lake_contents import in_any_file
 from tests.support.output_validation import assert_declared
+from tests.support.processes import ROOT, environment
 from tests.support.schemas import schemas, settle
 
 ROWS = "SELECT int(id), 'old' AS v FROM range(0, 3, 1, 1)"
@@ -128,8 +132,8 @@ def test_site_that_leaves_a_table_out_leaves_its_list_and_returns(three, capsys)
     assert replicas(eu, "t") == {"eu", "us"} and not has_secret(ap) and len(eu.lake.wait_for_tables(at_most="0s")) == 3
     with pytest.raises(NotArrivedError, match="Site ap excludes it"):
         eu.lake.wait_for_tables(sites="ap", at_most="0s")
-    assert cli.run(["why", "--store", "ap", "--folder", "/sales/t", "--lake", str(ap.sites.path("ap"))]) in (0, 1)
-    assert "replica list" in " ".join(capsys.readouterr().out.split())
+    assert cli.run(["why", "--store", "ap", "--folder", "/sales/t", "--lake", str(ap.sites.path("ap"))]) == 0
+    assert "is not on its replica list (eu, us)" in " ".join(capsys.readouterr().err.split())
     ap.replicate(tables="t")
     settle(eu, us, ap)
     assert ap.contents() == eu.contents() and not ap.problems
@@ -256,3 +260,38 @@ def test_shortest_declared_erasure_limit_holds(hosts):
     eu.declare(erase_within="70d"), us.declare(erase_within="off")
     settle(eu, us)
     assert [erasure_limit(each) for each in hosts] == [70 * 86400] * 2
+
+
+EARLIER_SITE = """
+import json, sys
+from pfspark import Lake
+from pfspark.errors import PfsparkError
+from pfspark.spark.session import open_session
+lake, schema, file = json.loads(sys.argv[1])
+with Lake.open(lake, open_session()) as opened:
+    try:
+        opened.apply(file)
+    except PfsparkError as error:
+        print(json.dumps(str(error)))
+    print(json.dumps({name: each["problem"] for name, each in opened.replicate(schema).items()}))
+"""
+
+
+@pytest.mark.exhaustive
+def test_earlier_release_refuses_the_file_and_a_column_list_and_gets_no_unlisted_table(hosts, tmp_path):
+    eu, us = hosts
+    eu["t"].create(ROWS), eu["listed"].create("SELECT 1 AS id, 'a' AS v, 'secret-salary' AS salary")
+    tables = {"listed": {"key": "id", "columns": ["id", "v"]}, "salaries": {"sites": ["eu"]}}
+    eu.declare(tables=tables), eu.replicate()
+    us.lake.close(), us.sites.lakes.pop("us"), (source := tmp_path / "earlier").mkdir()
+    archive = subprocess.run(["git", "archive", "89cfa5dc", "pfspark", "conf"], cwd=ROOT, capture_output=True, check=True)
+    subprocess.run(["tar", "-x"], input=archive.stdout, cwd=source, check=True)
+    arguments = [us.sites.path("us"), us.path, {**us.sites.declared, "schemas": {"sales": {"tables": tables}}}]
+    command = [sys.executable, "-P", "-c", EARLIER_SITE, json.dumps(arguments, default=str)]
+    done = subprocess.run(command, env=environment(PYTHONPATH=str(source)), cwd=source, capture_output=True, text=True)
+    assert done.returncode == 0, done.stderr[-3000:]
+    refusal, problems = map(json.loads, done.stdout.splitlines()[-2:])
+    assert "Unknown key 'schemas'" in refusal and problems["t"] is None and "Upgrade" in problems["listed"]
+    eu["salaries"].create(SECRETS)
+    assert eu.replicate() == {} and "runs an older release" in eu.problems["salaries"]
+    assert us.contents().keys() == {"t"} and not (has_secret(eu) or has_secret(us))

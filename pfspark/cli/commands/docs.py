@@ -21,7 +21,7 @@ from pfspark.model.units import did_you_mean
 
 TOPIC_GROUPS = {
     "Start": ("index", "concepts", "tutorial"),
-    "Tables and DataFrames": ("replicate", "switchover", "rebuilds", "table-sync", "erasure", "dataframes"),
+    "Tables and DataFrames": ("replicate", "sharing", "switchover", "rebuilds", "table-sync", "erasure", "dataframes"),
     "Deploy": ("deployment", "two-machines", "databricks", "hosts", "access"),
     "Inspect": ("time-travel", "troubleshooting", "scenarios"),
     "Files and mail": ("directories", "imap", "mail-archives", "outlook"),

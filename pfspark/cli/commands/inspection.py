@@ -188,12 +188,13 @@ def why(
     if not (all_ or folder or store):
         raise UsageError("Nothing to explain. Specify --folder and --store, or use --all.")
     with options.open_lake(lake) as opened:
-        from pfspark.lake.diagnostics import why_records
+        from pfspark.lake.diagnostics import describe_unlisted, why_records
 
         multi_org = options.selects_several_orgs(opened, org)
         records = why_records(opened._context, item, folder=folder, store=store, as_of=when, org=org)
         kind, output = ("cause", counted(records)) if all_ else ("why", records)
-        screen.print_records(output, json=json, show_orgs=multi_org, empty_message="nothing is missing", kind=kind)
+        unlisted = store and folder and describe_unlisted(opened._context, store, folder, as_of=when, org=org)
+        screen.print_records(output, json=json, show_orgs=multi_org, empty_message=unlisted or "nothing is missing", kind=kind)
 
 
 @commands.command(rich_help_panel=PANEL)

@@ -30,7 +30,7 @@ def obey_files(
     has the names in the schema, or is None if that does not exist. A dry run and a verification change nothing.
 
     Raises:
-        RefusedError: If the call names a key that the file contradicts, or the file seems to declare the schema under another name.
+        RefusedError: If the call names another key than the file, or the file seems to declare the schema under another name.
     """
     _require_own_declaration(request, shared, listed or ())
     _require_declared_keys(request)
