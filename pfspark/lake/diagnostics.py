@@ -16,7 +16,7 @@ from pfspark.lake.context import LakeContext, When
 from pfspark.lake.queries import to_dataframe
 from pfspark.lake.reading.snapshots import check_org_exists, check_queryable, open_reader
 from pfspark.lake.record_queries import check_if_empty, query_records
-from pfspark.model.constants import HIERARCHY
+from pfspark.model.constants import HIERARCHY, ReplicaStatus
 from pfspark.model.output_schemas import RECORD_SCHEMAS, JsonRecord
 from pfspark.model.units import unknown_name
 from pfspark.query.folders import folder_refs
@@ -152,7 +152,8 @@ def why_records(
 def describe_unlisted(context: LakeContext, store: str, folder: str, *, as_of: When = None, org: str | None = None) -> str | None:
     """Return why a store misses nothing of a folder if it is on none of this lake's copies of its replica list, or else None."""
     lists = [each["replicas"] for each in query_records(context, "folders", as_of, org=org, folder=folder)]
-    if not (listed := sorted({peer for each in lists for peer in each})) or store in listed:
+    listed = sorted({peer for each in lists for peer, status in each.items() if status == ReplicaStatus.ACTIVE})
+    if not listed or store in listed:
         return None
     return (
         f"{store} gets nothing of {folder}, because it is not on its replica list ({', '.join(listed)}). For a table, that "
