@@ -58,7 +58,7 @@ def test_rows_leave_a_superseded_folder_despite_a_wrong_clock_and_those_of_an_ex
         each["t"].sql("DELETE FROM $t WHERE id = 3")
     pass_days(hosts, 12, maintains=False, exclude="mistake")
     with day(12):
-        assert all("no site replicates it" in each.failed_check() for each in hosts)
+        assert "no site replicates it" in eu.failed_check() and "mistake" not in us.failed_check()  # US has left its list
         mend(eu, "mistake", "no site replicates it", "delete")
     pass_days(hosts, 12, maintains=False, exclude="mistake")
     with day(13.1):
