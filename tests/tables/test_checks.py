@@ -47,7 +47,7 @@ def test_row_that_an_overwrite_with_another_partitioning_omits_is_deleted(copies
     a.create(f"SELECT * FROM ({REGIONS}) WHERE id != 2").send(key=["id", "region"]), b.sync()
     rows = a.spark.table(a.name).where("id = 1")
     rows.write.format("delta").mode("overwrite").option("overwriteSchema", True).partitionBy("region").save(str(a.path))
-    assert (a.send(), b.sync(), b.values()) == ({"deleted": 1, "known": 1}, {"expunged": 1, "known": 1}, {1: 10})
+    assert (a.send(), b.sync(), b.values()) == ({"pulled": 1}, {"pushed": 1, "expunged": 1}, {1: 10})  # it is a rebuild
 
 
 @pytest.mark.exhaustive

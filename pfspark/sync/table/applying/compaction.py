@@ -128,19 +128,22 @@ def _small_ones(manifests: Sequence[Manifest]) -> Sequence[Manifest]:
 
 
 def _merge(store: Store, listing: Listing, manifests: Sequence[Manifest], records: Records, state: State) -> None:
-    """Replace consecutive change sets of one writer with a single one that lacks their superseded versions, in one commit."""
+    """Replace consecutive change sets of one writer with a single one that lacks their superseded versions, in one commit.
+
+    Rows are read from the complete ones. The incomplete ones within their range have no other rows, and are replaced too.
+    """
     evaluator, complete = listing.lookup.evaluator, [each for each in manifests if each in listing.complete]
-    # An incomplete change set that starts earlier has rows that these lack. It may be a rewrite that is still arriving.
-    manifests = [each for each in manifests if each.previous >= min(one.previous for one in complete)]
+    # Leave an incomplete change set that starts earlier, because it has other rows. It may be a rewrite that is still arriving.
+    replaced = [each for each in manifests if each.previous >= min(one.previous for one in complete)]
     schema = listing.schema(complete)
     reader = open_batches(listing, complete, schema)
     versions = materialized(evaluator, reader.versions().node, reader.count)
-    is_filtered = is_bulk(state.tally.keys) and not versions.is_empty
+    is_filtered = is_bulk(state.tally.keys) and not versions.is_empty  # a filter costs a query, which few records do not repay
     keys = key_filter(evaluator, schema, state.table.key, versions) if is_filtered else ALL_KEYS
     # Read the latest record of each of these keys. Keys without a stored record have only their first version, which
     # supersedes none.
     relevant = records.current(keys.of_records(records.stored_in(state)), versions)
     survivors = evaluator.run(row_versions.survivors(versions.node, records=relevant.node))
-    manifest = rewriting.rewritten_manifest(listing, manifests, survivors.estimated_rows, state.folder.cursors)
+    manifest = rewriting.rewritten_manifest(listing, replaced, survivors.estimated_rows, state.folder.cursors)
     kept = reader.with_values().join(for_join(evaluator.spark, survivors), [*row_versions.IDENTITY], "left_semi")
-    rewriting.post_instead(store, listing, [batches.posts(kept, manifest)], manifests)
+    rewriting.post_instead(store, listing, [batches.posts(kept, manifest)], replaced)

@@ -238,8 +238,11 @@ class History:
         """Compare a recorded commit with the history's commit of that version, and return SAME, OTHER or UNKNOWN.
 
         The history must include the preceding version if the log still has it. Different digests mean OTHER. Otherwise the
-        timestamps decide, allowing for one effect: if a commit is not newer than its predecessor, Delta shows it with the
-        predecessor's timestamp plus 1 ms. The timestamp shown can therefore differ between two reads of the same commit.
+        timestamps decide. These can differ between two reads of the same commit: if it is not newer than its predecessor, Delta
+        shows it with the predecessor's timestamp plus 1 ms.
+
+        The result is UNKNOWN if the history no longer has the version, if the recorded timestamp may have been moved in that way,
+        or if the two differ only by the precision of the storage.
         """
         found, previous = self.at(commit.version), self.at(commit.version - 1)
         if found is None:

@@ -154,8 +154,8 @@ class Facts:
     def may_send_new_rows(self) -> bool:
         """Whether the pass may send the rows of an overwrite.
 
-        A call that sends no deletions may do so only if no other call of this site sends them. Such a call would count the
-        deletions, and might have to hold the whole overwrite, including its new rows.
+        It may if it also sends deletions. A pass that sends only rows may unless another call of this site sends deletions: that
+        other call might have to hold the whole overwrite, including these rows.
         """
         return self.may_replace_copies or (self.sends is Allowed.ROWS and self.never_deletes)
 
@@ -256,14 +256,15 @@ def _after_rebuild(facts: Facts) -> Action:
         return _as_edits(facts, Action.SYNCHRONIZE)
     if facts.change in (Change.REBUILT, Change.RECREATED) and not facts.may_replace_copies:
         return _without_permission(facts)
-    if facts.change is Change.REBUILT and facts.has_other_writers:
+    if facts.change is Change.REBUILT and facts.has_other_writers:  # their rows must stay, so only edits can be sent
         return _as_edits(facts, _unless_held(facts, Action.SYNCHRONIZE))
     if facts.change in (Change.REWOUND, Change.OCCUPIED) or facts.has_other_writers or not facts.may_replace_copies:
         return _unless_equal(facts, Action.REFUSE)
+    # From here on, this site is the only writer and may replace the copies, and the table is INCOMPATIBLE, REBUILT or RECREATED.
     # As edits, the rows with an invalid key would stay as they were at the other sites.
     if facts.change is Change.INCOMPATIBLE or facts.has_invalid_keys or not facts.has_same_definition:
         return _unless_held(facts, Action.RESEED)
-    if facts.change is Change.REBUILT:
+    if facts.change is Change.REBUILT:  # it has kept its log and its definition, so its records still tell the edits
         return _unless_held(facts, Action.SYNCHRONIZE)
     return _unless_held(facts, Action.SEND_DIFFERENCE if facts.has_reusable_records else Action.RESEED)
 
