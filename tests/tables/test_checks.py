@@ -178,7 +178,7 @@ def test_row_that_may_have_been_deleted_before_the_records_were_lost_is_reported
     assert (a.send(key="id"), b.sync()) == ({"pulled": 10}, {"known": 10})
     b.sql("DELETE FROM $t WHERE id = 4")
     a.lake._context.tables.writer.delete(TABLE_RECORDS, "true")
-    assert b.sync() == {"pushed": 1, "known": 9}
+    assert b.merge() == {"pushed": 1, "known": 9}
     assert "1 replicated row inserted, although users may have deleted some here: id '4'" in caplog.text
 
 
