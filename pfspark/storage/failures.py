@@ -154,16 +154,29 @@ def is_process_failure(error: BaseException) -> bool:
 
 def short_cause(error: BaseException) -> str:
     """Extract the line that states the cause from an error message, which may be a long JVM stack trace."""
-    text = error_text(error)
-    if connector := _missing_connector(text):
-        return f"Spark lacks the connector {connector}; `pfspark docs deployment` shows how to add it"
-    if match := _CAUSES.search(text):
-        return match[0]
-    message = _message(error)
+    if cause := fixed_cause(error):
+        return cause
+    text, message = error_text(error), _message(error)
     causes = re.findall(r"(?m)^Caused by: (.+)", text) if _FAILED_READ in message else []
     match = _JVM_EXCEPTION.search(message)
     lines = [*causes[-1:], *([match[0]] if match else []), *filter(None, map(str.strip, message.splitlines()))]
     return next(iter(lines), type(error).__name__)[:300].rstrip(".")
+
+
+def fixed_cause(error: BaseException) -> str | None:
+    """Return the cause of an error if it is one of a few whose text is fixed, and so quotes no path and no value."""
+    text = error_text(error)
+    if connector := _missing_connector(text):
+        return f"Spark lacks the connector {connector}; `pfspark docs deployment` shows how to add it"
+    return match[0] if (match := _CAUSES.search(text)) else None
+
+
+def may_quote_other_table(error: BaseException) -> bool:
+    """Return whether an error of the lake may repeat what Spark has said about another table that the same query has read."""
+    if not any(isinstance(each, SPARK_ERRORS) for each in _chain(error)) or _JVM_EXITED in str(error):
+        return False
+    directory = (unreadable_file(error) or "").rpartition("/")[0].removesuffix("/_delta_log")
+    return directory.rpartition("/")[2] not in STORED_TABLES
 
 
 def _missing_connector(text: str) -> str | None:

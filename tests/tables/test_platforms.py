@@ -113,7 +113,7 @@ def test_automatic_clustering_stays_through_a_replacement(copies, monkeypatch):
     monkeypatch.setattr(user_table, "read_detail", with_automatic_clustering)
     b.sql("CREATE TABLE $t (id INT, v STRING) USING delta CLUSTER BY (id)"), a.send(key="id"), b.sync()
     a.create("SELECT 1 AS id, 2 AS w", verb="CREATE OR REPLACE").send(reseed=True)
-    monkeypatch.setattr(layout_changes, "first_failure", lambda _spark, *given: statements.extend(given))
+    monkeypatch.setattr(layout_changes, "first_failure", lambda _spark, _name, *given: statements.extend(given))
     b.sync()
     assert [each.partition("CLUSTER BY ")[2] for each in statements] == ["AUTO"] and a.rows() == b.rows()
 

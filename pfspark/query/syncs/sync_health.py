@@ -130,6 +130,7 @@ class TableFacts(BaseModel, frozen=True):
         pair: The ID of its records.
         folder: The ID of its folder, or `@EDIT_ID`.
         name: Its name as the user has written it, and `key` its key columns. An earlier release has recorded neither.
+        local_columns: The names of its columns that this site's file does not list.
         passed_at: The time of the last pass that had work.
         arrived: A digest of the change sets of other stores that the last pass has seen.
         round: The round up to which the table has the lake's changes, or None if the sync does not write it.
@@ -146,6 +147,7 @@ class TableFacts(BaseModel, frozen=True):
     folder: str
     name: str | None = None
     key: list[str] | None = None
+    local_columns: list[str] = []
     passed_at: datetime | None = None
     rows: int | None = None
     conflicts: int | None = None

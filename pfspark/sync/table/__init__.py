@@ -78,6 +78,8 @@ Tables and rows:
 - A *rebuild* is a user's statement that defines a table again, such as `CREATE OR REPLACE`. An *overwrite* only replaces all its
   rows. Rebuilds are *rivals* if two sites have made them before they heard of each other, and the table has no key.
 - A table is *retired* if its replication has ended, because some site has dropped it.
+- A table's *list* is the `columns` that a site's file declares for it. Its other columns are *local*: no pass reads them, except
+  to write them back, and the lake has only their names.
 - A *portable* schema has only the names and types of columns, without nullability, collations, lengths or VOID columns.
 - Its `value_names` are the positional names `c0`, `c1`, ... that the columns have while rows are processed. They cannot collide
   with the columns that a pass adds.

@@ -43,7 +43,10 @@ def for_table(observed: Observation, holds: Holds, unequal_basis: str) -> Task |
     Work that an interrupted pass has left comes first, and then any intervention for the table as a whole, such as holding its
     drop. `unequal_basis` identifies the data that an earlier pass has found to differ, which saves comparing it again.
     """
-    if observed.progress.unconfirmed and not (observed.options.dry_run or observed.options.refill):
+    unconfirmed = observed.progress.unconfirmed
+    # A write cannot be checked with other columns than it had. With another list, its records are replaced or stay unused.
+    can_confirm = unconfirmed and unconfirmed.table.listed == observed.request.name.listed
+    if can_confirm and not (observed.options.dry_run or observed.options.refill):
         return partial(tasks.confirm_write, observed)
     ruling = rule_on_table(observed, equals_replicated, holds, unequal_basis)
     if ruling.action in interventions.ACTIONS:

@@ -85,7 +85,7 @@ def _manifest(conflicts: Conflicts, versions: int) -> Manifest:
     previous = last.number if last else START
     number = max(micros, previous + 1)  # a restored lake must not use a number again
     return Manifest(
-        format=format_for(key, listing.generation),
+        format=format_for(key, listing.generation, listing.listed),
         id=uuid.uuid4().hex,
         writer=last.writer if last else generations.new_writer(listing.folder.store),
         previous=previous,
@@ -98,6 +98,7 @@ def _manifest(conflicts: Conflicts, versions: int) -> Manifest:
         approved=((previous, number),),
         generation=listing.generation,
         has_updates=None if key else False,
+        listed=listing.listed,
     )
 
 

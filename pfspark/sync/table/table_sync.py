@@ -12,7 +12,7 @@ from pfspark.errors import LakeError, PfsparkError, RefusedError
 from pfspark.query.syncs.sweeps import Sweeps
 from pfspark.query.syncs.sync_health import SIGN_OF_LIFE
 from pfspark.spark.runtime.quiet_logging import suppress_error_logs
-from pfspark.storage.failures import SPARK_ERRORS, error_text, short_cause
+from pfspark.storage.failures import SPARK_ERRORS, error_text, may_quote_other_table, short_cause
 from pfspark.storage.remote.log_end import LogEnd, find_log_end
 from pfspark.sync.control.activity import Activity
 from pfspark.sync.control.clock import ClockWarnings
@@ -27,6 +27,7 @@ from pfspark.sync.table.checks.verification import Verification, verify
 from pfspark.sync.table.checks.verification_log import record_verifications
 from pfspark.sync.table.delta import policies
 from pfspark.sync.table.delta.history import Commit, read_history
+from pfspark.sync.table.delta.names import TableName
 from pfspark.sync.table.delta.write_errors import storable_cause
 from pfspark.sync.table.life.observation import Observation, observe
 from pfspark.sync.table.notices import Kind, Notice, PassLog
@@ -126,16 +127,16 @@ def explaining_failures(request: Request, participle: str) -> Iterator[None]:
     `participle` is the work that has failed, as in "Table t cannot be verified".
     """
     shown = request.name.shown
-    with completing_errors(shown, request.commands), reporting_failures(f"Table {shown} cannot be {participle}"):
+    with completing_errors(shown, request.commands), reporting_failures(f"Table {shown} cannot be {participle}", request.name):
         yield
 
 
 @contextmanager
-def reporting_failures(subject: str) -> Iterator[None]:
+def reporting_failures(subject: str, table: TableName | None = None) -> Iterator[None]:
     """Convert Spark's errors to a LakeError that starts with `subject`.
 
     The message says so if replicated data is damaged. A failure that is due to a row filter or a column mask becomes a refusal
-    instead.
+    instead. It quotes no local column of the `table`, even if the lake has reported the failure as its own.
     """
     try:
         yield
@@ -144,7 +145,11 @@ def reporting_failures(subject: str) -> Iterator[None]:
             raise refusal from error
         if encoding.DAMAGED in error_text(error):
             raise LakeError(f"{subject}. {encoding.DAMAGED}. {AUDIT}") from error
-        raise LakeError(f"{subject}: {storable_cause(error)}.{TRY_AGAIN}") from error
+        raise LakeError(f"{subject}: {storable_cause(error, table)}.{TRY_AGAIN}") from error
+    except LakeError as error:
+        if table and table.columns is not None and AUDIT not in str(error) and may_quote_other_table(error):
+            error.args = (f"{subject}: {storable_cause(error, table)}.{TRY_AGAIN}",)
+        raise
 
 
 class _WatchedTable:

@@ -52,6 +52,7 @@ def _table_position(plan: Plan, decisions: Decisions, held: Held, tally: Tally) 
     position = TablePosition(
         columns=plan.columns.schema.jsonValue(),
         key=plan.columns.key,
+        listed=plan.observed.request.name.listed,
         marker=last.table.marker if last else None,
         removed_edits=removed_edits.after_pass(plan, decisions),
         has_lost_rows=held.has_lost_rows and tally.waiting[Wait.SEND] > 0,

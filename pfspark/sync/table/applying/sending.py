@@ -15,6 +15,7 @@ from pfspark.sync.table.comparing.deletion_limit import Held
 from pfspark.sync.table.comparing.doubled_rows import may_have_updated
 from pfspark.sync.table.comparing.oversized_rows import checking_sizes
 from pfspark.sync.table.comparing.values import outgoing_versions
+from pfspark.sync.table.delta import layouts
 from pfspark.sync.table.delta.undo import restore_statements
 from pfspark.sync.table.life.observation import Observation
 from pfspark.sync.table.notices import PassLog
@@ -46,12 +47,14 @@ def send(plan: Plan, decisions: Decisions, held: Held, state: State, log: PassLo
     observed, writer, table = plan.observed, plan.writer, plan.observed.table
     assert table is not None
     generation, former_layout = observed.listing.generation, observed.former_layout
+    if former_layout and table.name.columns is not None:  # it may describe columns that have just left the list
+        former_layout = layouts.restricted(former_layout, table.schema, table.detail.local_columns)
     overwrite = _overwrite(plan, decisions.totals.sent)
     # Bounds stay in the lake for good. Those of a table without a key are values of its rows, which must be erasable.
     has_bounds, removed = bool(plan.columns.key) or observed.listing.folder.erase_within is False, decisions.inputs.removed
     has_updates = decisions.totals.sent_deletions > 0 and may_have_updated(observed, has_new_rows=decisions.totals.sent_rows > 0)
     manifest = Manifest(
-        format=format_for(plan.columns.key, generation, overwrite),
+        format=format_for(plan.columns.key, generation, table.name.listed, overwrite),
         id=uuid.uuid4().hex,
         writer=writer.label,
         previous=writer.previous,
@@ -74,6 +77,7 @@ def send(plan: Plan, decisions: Decisions, held: Held, state: State, log: PassLo
         has_updates=None if plan.columns.key else has_updates,
         has_all_edits=state.has_sent_all_edits,
         chain=writer.chain,
+        listed=table.name.listed,
     )
     # A hint for the submission: few versions are sent, and their rows are either already read or come from a small table.
     is_few = manifest.versions <= FEW_ROWS and (decisions.inputs.packed is not None or not is_bulk(table.estimated_rows))

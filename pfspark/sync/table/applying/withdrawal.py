@@ -121,7 +121,7 @@ def _under_new_writer(listing: Listing, fork: Fork, branch: Sequence[Manifest], 
         return []
     last = sets[-1]
     manifest = Manifest(
-        **last.model_dump(include={"number", "key", "commit", "generation"}), format=last.format, id=uuid.uuid4().hex,
+        **last.model_dump(include={"number", "key", "commit", "generation", "listed"}), format=last.format, id=uuid.uuid4().hex,
         writer=generations.new_writer(last.store), previous=START, versions=count, columns=schema.jsonValue(), source=last.id,
         is_mixed=any(each.is_mixed or each.table_schema != schema for each in sets), approved=((START, last.number),),
     )  # fmt: skip
@@ -138,7 +138,8 @@ def _closing_manifest(kept: Sequence[Manifest], number: int, withdrawn: set[tupl
     chain = forks.joined_chain(kept) or (Link(last.number, ""),)
     same = last.model_dump(include={"writer", "key", "columns", "source", "commit", "generation", "held", "has_all_edits"})
     return Manifest(
-        **same, format=4, id=uuid.uuid4().hex, previous=last.number, number=number, versions=0,
+        **same, format=4 if last.listed is None else last.format, listed=last.listed, id=uuid.uuid4().hex,
+        previous=last.number, number=number, versions=0,
         chain=(*chain, Link(number, forks.new_token())), withdrawn=tuple(sorted(withdrawn)),
     )  # fmt: skip
 

@@ -43,6 +43,7 @@ from pfspark.sync.table.change_sets.forks import Fork
 from pfspark.sync.table.change_sets.generations import Generation
 from pfspark.sync.table.change_sets.manifests import HeldDeletions, Manifest, describe_key
 from pfspark.sync.table.delta.layouts import Layout
+from pfspark.sync.table.delta.names import ColumnList
 from pfspark.sync.table.remedies import Commands, UnresolvedError
 from pfspark.sync.table.rows import columns
 
@@ -247,6 +248,11 @@ class Listing:
             found = " and ".join(f"{describe_key(key)} from {store}" for key, store in keys.items())
             raise UnresolvedError(f"The sites disagree about its key: it has rows with {found}.", _choose_this_table)
         return next(iter(keys), None)
+
+    @property
+    def listed(self) -> ColumnList:
+        """The columns that the writers' files have listed. If they disagree, this is one of their lists."""
+        return next((each.manifest.listed for each in self.sets if each.manifest.listed is not None), None)
 
     @property
     def layout(self) -> Layout | None:

@@ -19,6 +19,7 @@ from pfspark.sync.table.change_sets import generations
 from pfspark.sync.table.change_sets.generations import Generation
 from pfspark.sync.table.delta.history import Commit
 from pfspark.sync.table.delta.layouts import Layout
+from pfspark.sync.table.delta.names import ColumnList
 from pfspark.sync.table.rows import columns
 from pfspark.sync.table.rows.bounds import Bounds
 
@@ -103,9 +104,10 @@ class Manifest(BaseModel, frozen=True):
         withdrawn: The ranges of numbers, each without its ends, that its writer has used twice.
         altered_parts: The `Layout.digests` that some of the layouts which it replaces had, but not all.
         superseded_by: If versions were left out of it, the number up to which each writer's versions supersede these.
+        listed: The columns that the file of its writer's site has listed.
     """
 
-    format: Literal[1, 2, 3, 4] = 1
+    format: Literal[1, 2, 3, 4, 5] = 1
     id: str
     writer: str
     previous: int
@@ -133,6 +135,7 @@ class Manifest(BaseModel, frozen=True):
     withdrawn: tuple[tuple[int, int], ...] = ()
     altered_parts: tuple[tuple[str, str], ...] = ()
     superseded_by: dict[str, int] | None = None
+    listed: ColumnList = None
 
     @field_validator("columns")
     @classmethod
@@ -176,13 +179,17 @@ class Manifest(BaseModel, frozen=True):
         return self.number > cursors.get(self.writer, change_sets.START)
 
 
-def format_for(key: Sequence[str], generation: Generation | None, overwrite: Overwrite | None = None) -> Literal[1, 2, 3]:
+def format_for(
+    key: Sequence[str], generation: Generation | None, listed: ColumnList, overwrite: Overwrite | None = None
+) -> Literal[1, 2, 3, 5]:
     """Return the lowest manifest format that can express a change set, so that older releases refuse only what they must.
 
     Format 2 adds generations and tables without a key. Format 3 adds generations that build on an earlier one or follow
     a drop of the table (`last_drop`), and the overwrites of tables without a key. Only a change set with `withdrawn` ranges needs
-    format 4.
+    format 4. Format 5 adds a list of columns, without which a site would send its local ones.
     """
+    if listed is not None:
+        return 5
     if (generation and (generation.full_copy is not None or generation.last_drop)) or (overwrite and not key):
         return 3
     return 2 if generation or not key else 1

@@ -36,6 +36,8 @@ def next_pass(observed: Observation) -> Plan:
     ruling = rule_on_table(observed, equals_replicated)
     observed = ruling.observed
     request, state, listing = observed.request, observed.state, observed.listing
+    if ruling.action is Action.REFUSE_LIST:
+        raise _not_verifiable(request, "the sites disagree about its columns")
     if not (observed.table and state and state.folder.generation == listing.generation):
         raise _not_verifiable(request, "it has not been paired with the replicated rows")
     # A rebuild that this site's options will never send is no pending change, so it is verified, and shows as differences.

@@ -5,7 +5,7 @@ The source's rows and layout replace this table's. The *former state* is this ta
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 
 from pyspark.sql import DataFrame
@@ -36,6 +36,8 @@ from pfspark.sync.table.life import Action, Change, verdicts
 from pfspark.sync.table.life.identity import find_change, overwriting_commits
 from pfspark.sync.table.life.observation import Observation
 from pfspark.sync.table.life.reseeding import follows_drop, has_lost_reseed, is_unedited_copy
+from pfspark.sync.table.planning.plan import is_created_by_sync
+from pfspark.sync.table.rows import columns
 from pfspark.sync.table.rows.row_identity import is_usable_key
 from pfspark.sync.table.rows.sizing import lazy
 from pfspark.sync.table.state.pass_state import State
@@ -46,7 +48,7 @@ class Replacement:
     """What a replacement does to a table.
 
     Attributes:
-        table: The table as it is now, with the `current` layout.
+        table: The table as it is now, with the `current` layout. It also shows the columns that go because they are unlisted now.
         wanted: The layout that it gets.
         omitted: Descriptions of the parts of the source's layout that it may not get.
         comparison: How its rows differ, or None if a refill cannot read them.
@@ -76,6 +78,8 @@ def plan_replacement(observed: Observation, decisions: Decisions) -> Replacement
     """
     table, schema = observed.outdated_table, decisions.subject.schema
     assert table is not None
+    if leaving := _leaving_columns(observed, table):  # they are replaced like the listed ones, instead of being kept
+        table = table.with_columns([*(table.name.columns or ()), *leaving])
     if observed.action is Action.REFILL:
         comparison = try_read(lambda: compare(table, decisions, by_key=False), f"Cannot read the rows of {table.name.shown}")
     else:
@@ -85,6 +89,8 @@ def plan_replacement(observed: Observation, decisions: Decisions) -> Replacement
         return Replacement(table, current, current, [], comparison, keeps_rows=True)
     source, omitted = layouts.trusted(observed.listing.layout or current, schema)
     wanted = _interrupted_layout(observed) or layouts.merged(current, _inherited(observed, table, current), source, schema)
+    if leaving:
+        wanted = layouts.restricted(wanted, schema, leaving)
     # A refill also repairs what the hashes cannot show.
     is_equal = observed.action is Action.REPLACE and comparison is not None and comparison.is_equal
     keeps_rows = is_equal and table.has_shape(current, wanted, schema)
@@ -94,6 +100,27 @@ def plan_replacement(observed: Observation, decisions: Decisions) -> Replacement
             f"Nothing was changed. To allow that, run `{schema_changes.set_statement(table, APPEND_ONLY, 'false')}`."
         )
     return Replacement(table, current, wanted, omitted, comparison, keeps_rows)
+
+
+def _leaving_columns(observed: Observation, table: TableView) -> list[str]:
+    """Return the columns that go from a table because they have left the list: all such columns, if the sync has filled it.
+
+    A table that users have filled or rebuilt keeps them as local columns, like the source.
+    """
+    state = observed.former_state
+    if state is None or observed.action is Action.ADOPT:
+        return []
+    unlisted = [each for each in table.detail.local_columns if columns.field_named(state.table.table_schema, each)]
+    return unlisted if unlisted and _is_filled_by_sync(table) and not _is_redefined(observed, table) else []
+
+
+def _is_filled_by_sync(table: TableView) -> bool:
+    """Return whether a sync has created the table, or has written its first rows."""
+    if is_created_by_sync(table):
+        return True
+    commits = table.with_history_from(0).history.commits[::-1]
+    first_write = next((each for each in commits if each.changes_rows and each.operation != "CREATE TABLE"), None)
+    return commits[0].commit.version == 0 and first_write is not None and first_write.marker is not None
 
 
 def _is_inherited_append_only(observed: Observation, table: TableView, current: Layout, source: Layout) -> bool:
@@ -154,10 +181,13 @@ def _held_entries(observed: Observation, decisions: Decisions, replacement: Repl
     state, generation = observed.former_state, observed.listing.generation
     source, held_id = _replacing_store(observed), generation.id if generation else ""
 
+    has_other_list = state is not None and state.table.listed != observed.request.name.listed
+
     def whole_table(name: str) -> Relation:
-        """Return one entry for the whole table. Its ID includes the checksum, so an approval excludes later edits."""
-        entry = f"{held_id} {table.detail.id} {comparison and comparison.checksum}"
-        return verdicts.single_entry(observed, Wait.WRITE, entry, name)
+        """Return one entry for the whole table. Its ID identifies the rows, so an approval excludes later edits."""
+        # With another list, the checksum may cover columns that are local now.
+        rows = verdicts.id_of_rows(table) if has_other_list else comparison and comparison.checksum
+        return verdicts.single_entry(observed, Wait.WRITE, f"{held_id} {table.detail.id} {rows}", name)
 
     if observed.action is not Action.REPLACE or _is_merged_copy(observed):
         return Relation.empty(struct(HELD)), ""
@@ -165,11 +195,37 @@ def _held_entries(observed: Observation, decisions: Decisions, replacement: Repl
         return whole_table("the former table"), f"the replacement of a dropped table with the new one of {source}"
     if comparison and comparison.is_equal:
         return Relation.empty(struct(HELD)), ""
-    changed = _lost_rows(observed, decisions, table, held_id)
+    if state and has_other_list:
+        if loss := _loss_with_other_list(observed, decisions, table, state):
+            return whole_table("the whole table"), f"its replacement with the table of {source}, which {loss}"
+        changed = Relation.empty(struct(HELD))
+    else:
+        lost, key = _lost_rows(observed, decisions, table)
+        path = observed.request.store.root_path
+        changed = decisions.evaluator.run(_as_held(lost, generation=held_id, path=path, name=table.identity(key).name))
     if changed.is_empty and has_lost_reseed(state, generation):
         return whole_table("the reseeded table"), f"its replacement with the later reseed of {source}"
     rows = counted(changed.estimated_rows, "row")
     return changed, f"its replacement with the table of {source}, which has not seen the changes of {rows} here"
+
+
+def _loss_with_other_list(observed: Observation, decisions: Decisions, table: TableView, state: State) -> str | None:
+    """Return a predicate that says what a table loses if one with another list of columns replaces it, or None if nothing.
+
+    The rows are compared with their records in the columns of the former `state`. They are only counted, because their hashes may
+    cover columns that are local now.
+    """
+    former = state.table.table_schema
+    if entering := [each for each in table.schema.names if not columns.field_named(former, each)]:
+        return f"would discard the values of its own columns ({', '.join(entering)}), because they are not local now"
+    lost, _ = _lost_rows(observed, decisions, table.with_columns(former.names))
+    [found] = decisions.evaluator.collect(_count_rows(lost)).to_pylist()
+    return f"has not seen the changes of {counted(found['rows'], 'row')} here" if found["rows"] else None
+
+
+@rule("rows bigint")
+def _count_rows(rows: DataFrame) -> DataFrame:
+    return rows.agg(F.count("*").alias("rows"))
 
 
 def _replacing_store(observed: Observation) -> str:
@@ -189,11 +245,10 @@ def _is_merged_copy(observed: Observation) -> bool:
     )
 
 
-def _lost_rows(observed: Observation, decisions: Decisions, table: TableView, held_id: str) -> Relation:
-    """Return one held entry for each row that the replacement would remove, although the source has never given it up.
+def _lost_rows(observed: Observation, decisions: Decisions, table: TableView) -> tuple[DataFrame, Sequence[str]]:
+    """Return the rows that the replacement would remove although the source has never given them up, and their key columns.
 
-    The deletions of this site's users that it would undo count too. `held_id` is the ID of the generation, which starts the ID of
-    each entry.
+    The deletions of this site's users that it would undo count too. The rows are a lazy graph node.
     """
     evaluator, new_key = decisions.evaluator, decisions.subject.key
     state, generation, store = observed.former_state, observed.listing.generation, observed.request.store
@@ -211,7 +266,7 @@ def _lost_rows(observed: Observation, decisions: Decisions, table: TableView, he
     lost = row_checks.lost_by_replacement(
         rows, records=records, seen=seen.node, written=written_rows(decisions), store=store.name
     )
-    return evaluator.run(_as_held(lost, generation=held_id, path=store.root_path, name=table.identity(key).name))
+    return lost, key
 
 
 def _seen_by_source(state: State | None, generation: Generation | None, store: str) -> Mapping[str, int]:

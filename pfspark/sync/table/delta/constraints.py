@@ -19,7 +19,8 @@ from pfspark.spark.runtime.quiet_logging import suppress_error_logs
 from pfspark.storage.delta.quoting import column, identifier, literal
 from pfspark.storage.failures import SPARK_ERRORS, is_process_failure
 from pfspark.sync.table.delta import expressions, nested_nulls
-from pfspark.sync.table.delta.layouts import CONSTRAINT_PREFIX, Layout, is_constraint, read_layout
+from pfspark.sync.table.delta.details import CONSTRAINT_PREFIX, is_constraint
+from pfspark.sync.table.delta.layouts import Layout, read_layout
 from pfspark.sync.table.delta.names import TableName
 from pfspark.sync.table.delta.user_table import UserTable
 from pfspark.sync.table.delta.write_errors import is_failed_expression, storable_cause

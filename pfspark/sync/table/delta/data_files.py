@@ -129,7 +129,7 @@ def read_files(table: UserTable, files: Sequence[DataFile], in_files: StructType
     `in_files` is the table's schema with the names that the files have. With `locates`, each row also has its file's `path` and
     `version`, and its `row_index`. That costs several times as much as reading the rows.
     """
-    partitioned = {each.lower() for each in table.detail.partition_columns}
+    partitioned = {each.lower() for each in table.detail.partition_columns if each not in table.detail.local_columns}
     stored = StructType(
         [each for name, each in zip(table.schema.names, in_files, strict=True) if name.lower() not in partitioned]
     )

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+import re
+from collections.abc import Collection, Iterable, Mapping
 from typing import Any, NamedTuple
 
 from pydantic import BaseModel
@@ -12,15 +13,21 @@ from pyspark.sql.types import StructType
 from pfspark.spark import connect
 from pfspark.spark.data.conversion import to_records
 from pfspark.spark.runtime.tuning import BULK_ROWS
+from pfspark.sync.table.delta import expressions
 from pfspark.sync.table.delta.history import Commit
-from pfspark.sync.table.delta.names import TableName
+from pfspark.sync.table.delta.names import ColumnList, TableName
+from pfspark.sync.table.rows import columns
 
 APPEND_ONLY = "delta.appendOnly"
 CHANGE_FEED, COLUMN_MAPPING = "delta.enableChangeDataFeed", "delta.columnMapping.mode"
+CONSTRAINT_PREFIX = "delta.constraints."
 CREATED_BY = "pfspark.createdBy"
 """The table property that marks a table as created by a sync. Only in such a table may a pass enable Delta features."""
 BYTES_PER_ROW = 50
 """A guess by which a table's size selects the session for its queries."""
+_STATS_COLUMNS = "delta.dataSkippingStatsColumns"
+_LISTED_PATH = re.compile(r"(?:`(?:[^`]|``)*`|[^,`])+")
+"""A column or a nested field in a list that commas separate."""
 
 
 class Detail(BaseModel, frozen=True):
@@ -29,6 +36,8 @@ class Detail(BaseModel, frozen=True):
     That statement takes no version, so it can describe another one than the pass reads. It may select a method or a session, but
     must never decide which rows the table has. A state keeps it, so it has only the `properties` that Delta or a sync interprets.
     The rest of the code has no other source of a table's CHECK constraints, partitioning and clustering.
+
+    Of the `local_columns`, it has only the names. A view leaves out the properties that say more about them.
     """
 
     id: str
@@ -41,6 +50,29 @@ class Detail(BaseModel, frozen=True):
     clustering_columns: list[str]
     comment: str | None = None
     clusters_automatically: bool = False
+    local_columns: list[str] = []
+
+
+def is_constraint(name: str) -> bool:
+    """Return whether a table property is a CHECK constraint. Delta ignores the letter case of its name."""
+    return name.lower().startswith(CONSTRAINT_PREFIX)
+
+
+def replicated_properties(properties: Mapping[str, str], schema: StructType, local: Collection[str]) -> dict[str, str]:
+    """Return table properties without what may concern other columns than those of `schema`, such as the `local` ones."""
+    kept = {
+        name: value
+        for name, value in properties.items()
+        if not is_constraint(name) or expressions.uses_only(value, schema, local)
+    }
+    paths = (each.strip() for each in _LISTED_PATH.findall(kept.pop(_STATS_COLUMNS, "")))
+    with_stats = ",".join(each for each in paths if is_path_in(schema, each.replace("`", "")))
+    return kept | ({_STATS_COLUMNS: with_stats} if with_stats else {})
+
+
+def is_path_in(schema: StructType, path: str) -> bool:
+    """Return whether a name is that of a column of a schema, or the dotted path of a field in one."""
+    return bool(columns.field_named(schema, path) or columns.field_named(schema, path.partition(".")[0]))
 
 
 def read_detail(spark: SparkSession, name: TableName) -> Detail:
@@ -88,9 +120,13 @@ def _detail_rows(detail: DataFrame) -> list[dict[str, Any]]:
 
 
 class Known(NamedTuple):
-    """What an earlier pass has found out about a table at a commit. `stamp` is a hash of that commit's log file, or empty."""
+    """What an earlier pass has found out about a table at a commit, with the columns that were `listed` then.
+
+    `stamp` is a hash of that commit's log file, or empty.
+    """
 
     commit: Commit
     detail: Detail
     schema: StructType
     stamp: str = ""
+    listed: ColumnList = None

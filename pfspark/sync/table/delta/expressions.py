@@ -93,6 +93,21 @@ def is_pure(expression: str, names: Iterable[str]) -> bool:
     )
 
 
+def uses_only(expression: str, schema: StructType, excluded: Iterable[str]) -> bool:
+    """Return whether an expression certainly reads only the columns of a schema, and names none of the `excluded` columns.
+
+    >>> schema = StructType().add("at", TimestampType())
+    >>> uses_only("year(at) > 2000", schema, ["year"]), uses_only("year(at) > year", schema, ["year"])
+    (True, False)
+    """
+    if not is_pure(expression, (name for name, _ in columns.nested_fields(schema))):
+        return False
+    # `is_pure` takes some names for keywords. A session can also take text in double quotes for a name.
+    tokens, hidden = [text for _, text in _tokenize(expression.strip()) or ()], {*map(str.lower, excluded)}
+    names = (text for text, after in zip(tokens, [*tokens[1:], ""], strict=True) if after != "(")
+    return hidden.isdisjoint(each[1:-1].replace("``", "`") if each[0] in '`"' else each for each in names)
+
+
 def may_depend_on_session(expression: str, schema: StructType) -> bool:
     """Return whether an expression that raises no error can have another value in another time zone or ANSI mode.
 

@@ -19,8 +19,9 @@ from pfspark.storage.delta.quoting import column, literal, table_properties
 from pfspark.storage.failures import SPARK_ERRORS, is_process_failure, short_cause
 from pfspark.sync.table.delta import schema_changes
 from pfspark.sync.table.delta.collisions import yielding_to_others
-from pfspark.sync.table.delta.details import APPEND_ONLY, COLUMN_MAPPING
-from pfspark.sync.table.delta.layouts import CONSTRAINT_PREFIX, Layout, is_constraint, not_null_check, read_layout
+from pfspark.sync.table.delta.details import APPEND_ONLY, COLUMN_MAPPING, CONSTRAINT_PREFIX, is_constraint
+from pfspark.sync.table.delta.layouts import Layout, not_null_check, read_layout
+from pfspark.sync.table.delta.names import TableName
 from pfspark.sync.table.delta.user_table import UserTable
 from pfspark.sync.table.delta.write_errors import TableChangedError, is_race, storable_cause
 from pfspark.sync.table.rows import columns
@@ -187,7 +188,7 @@ def make_changes(table: UserTable, changes: Sequence[LayoutChange]) -> list[Omis
 
     def failure_of(clauses: Sequence[str]) -> str | None:
         with yielding_to_others(table):
-            return first_failure(table.spark, *statements(clauses))
+            return first_failure(table.spark, table.name, *statements(clauses))
 
     omitted = []
     for each in changes:
@@ -201,8 +202,8 @@ def make_changes(table: UserTable, changes: Sequence[LayoutChange]) -> list[Omis
     return omitted
 
 
-def first_failure(spark: SparkSession, *statements: str) -> str | None:
-    """Run statements until one fails, and return the cause of that failure, or None if all have succeeded.
+def first_failure(spark: SparkSession, name: TableName, *statements: str) -> str | None:
+    """Run statements on a table until one fails, and return the cause of that failure, or None if all have succeeded.
 
     Raises:
         TableChangedError: If the cause is a concurrent statement.
@@ -216,5 +217,5 @@ def first_failure(spark: SparkSession, *statements: str) -> str | None:
             raise
         if is_race(error):
             raise TableChangedError from error
-        return storable_cause(error)
+        return storable_cause(error, name)
     return None

@@ -10,15 +10,15 @@ from pyspark.sql.types import NullType, StructType
 
 from pfspark.sync.records import digest
 from pfspark.sync.table.delta import expressions, log_files
+from pfspark.sync.table.delta.details import CONSTRAINT_PREFIX, is_constraint, is_path_in, replicated_properties
 from pfspark.sync.table.delta.user_table import UserTable
 from pfspark.sync.table.rows import columns
 
-CONSTRAINT_PREFIX = "delta.constraints."
 KEY_PROPERTY = "pfspark.key"
 """The table property in which a user can name the key columns, separated by commas."""
 NOT_NULL_CHECK = "pfspark_not_null_"
 """The start of the name of a CHECK constraint that stands in for NOT NULL, where Delta cannot add that to a column."""
-_DEFAULT_EXPRESSION = "CURRENT_DEFAULT"
+DEFAULT_EXPRESSION = "CURRENT_DEFAULT"
 _COPIED_PROPERTIES = frozenset(
     f"delta.{name}"
     for name in """
@@ -162,11 +162,6 @@ def is_followed(part: str) -> bool:
     return is_constraint(name) if kind == "property" else kind in ("comment", "is_required", "default")
 
 
-def is_constraint(name: str) -> bool:
-    """Return whether a table property is a CHECK constraint. Delta ignores the letter case of its name."""
-    return name.lower().startswith(CONSTRAINT_PREFIX)
-
-
 def read_layout(table: UserTable) -> Layout:
     """Return the layout of a table. An identity column counts as a plain one, because a copy must take the source's values."""
     # Only the Delta log shows the expressions of generated columns. `logged` is None if the log's files cannot be read.
@@ -175,14 +170,14 @@ def read_layout(table: UserTable) -> Layout:
         field.name.lower(): ColumnLayout(
             comment=field.metadata.get("comment") or None,  # a statement removes a comment by making it empty
             is_required=not field.nullable or CONSTRAINT_PREFIX + not_null_check(field.name) in detail.properties or None,
-            default=field.metadata.get(_DEFAULT_EXPRESSION),
+            default=field.metadata.get(DEFAULT_EXPRESSION),
             generated=(logged or {}).get(field.name, {}).get(log_files.GENERATION_EXPRESSION),
         )
         for field in declared
     }
     stand_ins = CONSTRAINT_PREFIX + NOT_NULL_CHECK
     hides_generation = logged is None and "generatedColumns" in detail.features
-    return Layout(
+    layout = Layout(
         partition_columns=tuple(detail.partition_columns),
         clustering_columns=tuple(detail.clustering_columns),
         clusters_automatically=detail.clusters_automatically,
@@ -192,6 +187,18 @@ def read_layout(table: UserTable) -> Layout:
         void_columns={each.name: index for index, each in enumerate(declared) if isinstance(each.dataType, NullType)},
         unknown=(*_void_fields(declared), *["any generated columns (the source's catalog hides them)"] * hides_generation),
     )
+    return layout if table.name.columns is None else restricted(layout, table.schema, detail.local_columns)
+
+
+def restricted(layout: Layout, schema: StructType, local: Collection[str]) -> Layout:
+    """Return a layout without what may concern other columns than those of a portable schema, such as the `local` ones.
+
+    A column that is generated from another such column becomes a plain one.
+    """
+    layout = _of_columns(layout, schema)
+    generated = {f"generated {name}": each.generated for name, each in layout.columns.items() if each.generated}
+    layout = layout.without([part for part, sql in generated.items() if not expressions.uses_only(sql, schema, local)])
+    return layout.model_copy(update={"properties": replicated_properties(layout.properties, schema, local)})
 
 
 def not_null_check(column: str) -> str:
@@ -243,14 +250,13 @@ def merged(current: Layout, inherited: Mapping[str, str], source: Layout, schema
     }  # a user may remove one
     changed_here, differing = current.parts_other_than(inherited), current.parts_other_than(source.digests())
     parts |= {key: value for key, value in here.items() if key in changed_here or key not in differing}
-    layout = source.with_parts(parts)
-    # Keep only the partitioning, clustering and column settings whose columns the new schema has.
+    return _of_columns(source.with_parts(parts), schema)
+
+
+def _of_columns(layout: Layout, schema: StructType) -> Layout:
+    """Return a layout with only the partitioning, clustering and column settings whose columns a portable schema has."""
     arranged = {
-        name: tuple(
-            each
-            for each in getattr(layout, name)
-            if columns.field_named(schema, each) or columns.field_named(schema, each.partition(".")[0])
-        )
+        name: tuple(each for each in getattr(layout, name) if is_path_in(schema, each))
         for name in ("partition_columns", "clustering_columns")
     }
     remaining = {name: each for name, each in layout.columns.items() if name in map(str.lower, layout.column_names(schema))}

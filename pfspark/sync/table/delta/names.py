@@ -8,6 +8,7 @@ from typing import TypeVar
 
 from pyspark.errors import PySparkException
 from pyspark.sql import DataFrame, SparkSession
+from pyspark.sql.types import StructType
 
 from pfspark.errors import UsageError
 from pfspark.spark.runtime.quiet_logging import suppress_error_logs
@@ -17,6 +18,8 @@ from pfspark.storage.failures import is_missing
 from pfspark.sync.table.delta.projection import Projection
 
 Result = TypeVar("Result")
+ColumnList = tuple[str, ...] | None
+"""The stored form of the columns that a file lists: sorted and in lower case, or None if it has no list."""
 _VIEW = ("EXPECT_TABLE_NOT_VIEW", "DELTA_UNSUPPORTED_DESCRIBE_DETAIL_VIEW")
 _NOT_DELTA = ("DELTA_ONLY_OPERATION", "DELTA_TABLE_ONLY_OPERATION")
 OWNED_BY_PIPELINE = ("STREAMING_TABLE_OPERATION_NOT_ALLOWED", "MATERIALIZED_VIEW_OPERATION_NOT_ALLOWED")
@@ -43,9 +46,18 @@ class TableName:
     path: str | None
     columns: frozenset[str] | None = None
 
+    @property
+    def listed(self) -> ColumnList:
+        """The `columns` in their stored form."""
+        return None if self.columns is None else tuple(sorted(self.columns))
+
+    def selected(self, schema: StructType) -> StructType:
+        """Return the columns of a schema that are replicated."""
+        return schema if self.columns is None else StructType([each for each in schema if each.name.lower() in self.columns])
+
     def projection_of(self, rows: DataFrame) -> Projection:
         """Return the `Projection` (the replicated columns) for a DataFrame that was read from any version of the table."""
-        return Projection(rows.schema)
+        return Projection(self.selected(declared := rows.schema), declared)
 
     def has_parent(self, spark: SparkSession) -> bool:
         """Return whether the table's schema or parent directory exists. If not, a missing table may only be unmounted."""

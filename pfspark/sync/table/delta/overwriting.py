@@ -1,21 +1,22 @@
 """Replace all rows and columns of a user's table in one commit. Its name, its history, its properties and its grants stay.
 
 `current` and `present` are the table's layout and columns now, and `wanted` and `schema` those that it should get. The columns of
-the new rows have their `value_names`.
+the new rows have their `value_names`. Local columns stay, with their values.
 """
 
 from __future__ import annotations
 
 import logging
 from collections.abc import Mapping
+from dataclasses import replace
 
 from pyspark.sql import DataFrame
 from pyspark.sql import functions as F
-from pyspark.sql.types import StructType
+from pyspark.sql.types import StructField, StructType
 
 from pfspark.storage.delta.quoting import literal
 from pfspark.storage.failures import SPARK_ERRORS, is_process_failure, short_cause
-from pfspark.sync.table.delta import constraints, schema_changes
+from pfspark.sync.table.delta import constraints, local_columns, schema_changes
 from pfspark.sync.table.delta.details import CHANGE_FEED
 from pfspark.sync.table.delta.layouts import Layout
 from pfspark.sync.table.delta.table_writes import explaining_failures, latest_rows
@@ -52,22 +53,36 @@ def overwrite(table: UserTable, writes: Writes, *, current: Layout, wanted: Layo
         TableChangedError: If a row or the columns have changed.
         RefusedError: If the table refuses a row.
     """
-    rows = writes.in_key_order().rows.select(*columns.value_names(writes.schema))
+    keeps_shape = has_shape(current, table.schema, wanted, writes.schema)
+    keeps_schema = keeps_shape or _gains_by_merging(current, table.schema, wanted, writes.schema)
+    local = local_columns.carried_fields(table, keeps_schema=keeps_schema)
+    rows = _new_rows(table, writes, local)
     if expected:
         rows = rows.unionByName(_failing_unless(table, expected, writes.marker), allowMissingColumns=True)
     # The session's default may be dynamic, which would keep the partitions that the new rows lack.
     options = {"userMetadata": writes.marker, "maxRecordsPerFile": str(ROWS_PER_FILE), "partitionOverwriteMode": "static"}
-    keeps_shape = has_shape(current, table.schema, wanted, writes.schema)
-    if keeps_schema := keeps_shape or _gains_by_merging(current, table.schema, wanted, writes.schema):
+    if keeps_schema:
         constraints.require_no_hidden_nulls(table, writes.new_rows, writes.schema, writes.key)
+    else:
+        schema_changes.alter(table, local_columns.not_null_stand_ins(table), "cannot keep NOT NULL on its local columns")
     with explaining_failures(table, writes):
         if keeps_shape:
-            rows.toDF(*writes.schema.names).writeTo(table.name.sql).options(**options).overwrite(F.lit(True))
+            rows = rows.toDF(*writes.schema.names, *(each.name for each in local.values()))
+            rows.writeTo(table.name.sql).options(**options).overwrite(F.lit(True))
         elif keeps_schema:
-            writer = _with_layout(rows, writes.schema, wanted).writeTo(table.name.sql)
+            writer = _with_layout(table, rows, writes.schema, wanted, local).writeTo(table.name.sql)
             writer.options(**options, mergeSchema="true").overwrite(F.lit(True))
         else:
-            _overwrite_schema(table, _with_layout(rows, writes.schema, wanted), wanted, options)
+            _overwrite_schema(table, _with_layout(table, rows, writes.schema, wanted, local), wanted, options)
+
+
+def _new_rows(table: UserTable, writes: Writes, local: dict[str, StructField]) -> DataFrame:
+    """Return the values of the rows to write, in the order of their keys, followed by those of the `local` columns."""
+    if table.name.columns is not None:
+        present = latest_rows(table, has_local_values=True)  # this also raises if a user has just added a local column
+        if local:
+            writes = replace(writes, rows=local_columns.with_local_values(table, writes, present, local))
+    return writes.in_key_order().rows.select(*columns.value_names(writes.schema), *local)
 
 
 def _failing_unless(table: UserTable, expected: Checksum, message: str) -> DataFrame:
@@ -98,12 +113,22 @@ def _gains_by_merging(current: Layout, present: StructType, wanted: Layout, sche
     return has_much_to_lose and only_adds and _keeps_files_and_expressions(current, wanted)
 
 
-def _with_layout(rows: DataFrame, schema: StructType, layout: Layout) -> DataFrame:
-    """Rename the columns `c0`, `c1`, ... to their names in `schema`, and add the layout's comments and VOID columns."""
+def _with_layout(
+    table: UserTable, rows: DataFrame, schema: StructType, layout: Layout, local: Mapping[str, StructField]
+) -> DataFrame:
+    """Rename the columns `c0`, `c1`, ... to their names in `schema`, and add the layout's comments and VOID columns.
+
+    The `local` columns keep their positions among those of the table that stay.
+    """
     values = dict(zip(schema.names, map(F.col, columns.value_names(schema)), strict=True))
     comments = {name: {"comment": each.comment} for name, each in layout.columns.items() if each.comment}
     names = layout.column_names(schema)
-    return rows.select(*(values.get(name, F.lit(None)).alias(name, metadata=comments.get(name.lower(), {})) for name in names))
+    selected = [values.get(name, F.lit(None)).alias(name, metadata=comments.get(name.lower(), {})) for name in names]
+    staying = {each.lower() for each in (*names, *(field.name for field in local.values()))}
+    for alias, field in local.items():
+        position = [each for each in table.projection.all_fields.names if each.lower() in staying].index(field.name)
+        selected.insert(position, local_columns.named(alias, field))
+    return rows.select(*selected)
 
 
 def _overwrite_schema(table: UserTable, rows: DataFrame, layout: Layout, options: Mapping[str, str]) -> None:
@@ -111,7 +136,8 @@ def _overwrite_schema(table: UserTable, rows: DataFrame, layout: Layout, options
 
     An error is ignored if the history shows that the commit, identified by its `userMetadata`, was made nevertheless.
     """
-    writer = rows.write.format("delta").mode("overwrite").partitionBy(*layout.partition_columns)
+    local_partitions = (each for each in table.detail.partition_columns if each in table.detail.local_columns)
+    writer = rows.write.format("delta").mode("overwrite").partitionBy(*layout.partition_columns, *local_partitions)
     writer = writer.options(**options, overwriteSchema="true")
     # Delta refuses to drop a mapped column and to write rows in one commit while the table has a change feed.
     pauses_feed = table.has_column_mapping and table.has_feed

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from functools import cached_property
 
 from pyspark.sql import DataFrame
-from pyspark.sql.types import DataType, NullType, StructType
+from pyspark.sql.types import DataType, NullType, StructField, StructType
 
 from pfspark.storage.delta.quoting import column
 from pfspark.sync.table.rows import columns
@@ -26,9 +26,22 @@ class Projection:
 
     Attributes:
         fields: These as the table declares them, with nullability, collations and metadata. Its layout is read from them too.
+        all_fields: These and the local columns.
     """
 
     fields: StructType
+    all_fields: StructType
+
+    @property
+    def local_names(self) -> list[str]:
+        """The names of the columns that are not replicated."""
+        return [each for each in self.all_fields.names if each not in self.fields.names]
+
+    @property
+    def local_fields(self) -> dict[str, StructField]:
+        """The local columns that can have values, by the names `local_0`, `local_1`, ... that they have in a statement."""
+        fields = (self.all_fields[name] for name in self.local_names)
+        return {f"local_{index}": each for index, each in enumerate(fields) if not isinstance(each.dataType, NullType)}
 
     @cached_property
     def schema(self) -> StructType:

@@ -55,6 +55,8 @@ def _skips_too_little(table: UserTable, candidates: DataFrame, keys: int) -> boo
     """Return whether Delta would read so many files for this number of `keys` that scanning the key columns first pays."""
     if table.detail.size < MIN_LOCATED_BYTES or keys > FEW_ROWS or table.has_column_mapping or "_metadata" in table.schema.names:
         return False
+    if not {*table.detail.local_columns}.isdisjoint(["_metadata", *table.detail.partition_columns]):
+        return False  # the paths of the files would be materialized, and those of a partition have its values
     if log_files.are_hidden(table):  # the scan of the keys would be in vain
         return False
     files = len(candidates.inputFiles())

@@ -99,7 +99,7 @@ def alter(table: UserTable, statements: Iterable[str], failure: str = "cannot ge
             if is_race(error):
                 raise TableChangedError from error
             remedy = feature_remedy(table, error) or f"{manual_remedy(statement)}."
-            raise RefusedError(f"Table {table.name.shown} {failure}: {storable_cause(error)}. {remedy}") from error
+            raise RefusedError(f"Table {table.name.shown} {failure}: {storable_cause(error, table.name)}. {remedy}") from error
 
 
 def feature_remedy(table: UserTable, error: BaseException) -> str | None:

@@ -19,7 +19,7 @@ from pfspark.spark.runtime.tuning import without_char_padding
 from pfspark.spark.scratch.checkpoint import rebound
 from pfspark.storage.delta.quoting import column, literal
 from pfspark.storage.failures import SPARK_ERRORS, error_text, is_write_conflict, short_cause
-from pfspark.sync.table.delta import constraints, nested_nulls, schema_changes
+from pfspark.sync.table.delta import constraints, local_columns, nested_nulls, schema_changes
 from pfspark.sync.table.delta.collisions import yielding_to_others
 from pfspark.sync.table.delta.user_table import UserTable
 from pfspark.sync.table.delta.write_errors import (
@@ -44,6 +44,7 @@ MERGE_ATTEMPTS = 3
 MAX_PARTITIONS = 1_000
 """The most partitions that a MERGE names in its condition."""
 _UNRESOLVED_CHAR = "DELTA_MERGE_RESOLVED_ATTRIBUTE_MISSING_FROM_INPUT"
+_NULL_REFUSED = "DELTA_NOT_NULL_CONSTRAINT_VIOLATED"
 _ALWAYS_GENERATED = "DELTA_IDENTITY_COLUMNS_EXPLICIT_INSERT_NOT_SUPPORTED"
 
 
@@ -97,15 +98,22 @@ def merge(table: UserTable, writes: Writes) -> None:
         source.sparkSession.catalog.dropTempView(view)
 
 
+def _splits_updates(table: UserTable) -> bool:
+    """Return whether an update is made by a removal and an insertion, because Delta lets no statement update an identity column.
+
+    That would lose the values of local columns. With those, Delta refuses the update unless that column is local or in the key.
+    """
+    return table.has_identity_column and not table.detail.local_columns
+
+
 def _merge_source(table: UserTable, writes: Writes) -> DataFrame:
     """Return the source of the MERGE for a table with a key: the writes, converted to the table's column types.
 
-    Delta lets no statement update an identity column. In a table that has one, an update is therefore split into a removal and an
-    insertion. That insertion has `may_match` false, so that it does not match the row which is being removed.
+    If it `_splits_updates`, the insertion has `may_match` false, so that it does not match the row which is being removed.
     """
     values = columns.converted_values(writes.schema, table.schema)
     rows = writes.rows.selectExpr("key", "expected", "is_removal", "true AS may_match", *values)
-    if not table.has_identity_column:
+    if not _splits_updates(table):
         return rows
     removals = rows.where("expected IS NOT NULL").withColumn("is_removal", F.lit(True))
     inserted = {"may_match": F.col("expected").isNull(), "expected": F.lit(None).cast("bigint")}
@@ -117,13 +125,14 @@ def _merge_source_without_key(table: UserTable, writes: Writes) -> DataFrame:
 
     A statement cannot tell equal rows apart. So it removes all of them, and inserts again those that are to stay. It counts them
     itself, and thus keeps any that a user has added since the pass read the table. A removal `is_short` if the table has fewer
-    such rows than are to be removed, which makes the MERGE fail.
+    such rows than are to be removed, which makes the MERGE fail. A row that `stays` has the values of its local columns.
     """
     names, no_hash = columns.value_names(table.schema), F.lit(None).cast("bigint").alias("expected")
+    names += table.projection.local_fields
     removals = (
         writes.rows.where("expected IS NOT NULL").groupBy(F.col("expected").alias("hash")).agg(F.count("*").alias("removed"))
     )
-    present = _present_rows(table, writes).withColumn("is_present", F.lit(True))
+    present = _present_rows(table, writes, has_local_values=True).withColumn("is_present", F.lit(True))
     # `position` numbers the equal rows from 1. The first yields the removal, and each beyond `removed` yields an insertion.
     counted = row_instances.with_positions(removals.join(present, "hash", "left")).withColumn(
         "is_short", F.count("is_present").over(Window.partitionBy("hash")) < F.col("removed")
@@ -133,11 +142,12 @@ def _merge_source_without_key(table: UserTable, writes: Writes) -> DataFrame:
         F.expr("IF(is_removal, hash, NULL) AS expected"),
         "is_removal",
         "is_short",
+        F.expr("NOT is_removal AS stays"),
         *(F.expr(f"IF(is_removal, NULL, {name}) AS {name}") for name in names),  # Delta stores the source, and reads it twice
     )
     values = map(F.expr, columns.converted_values(writes.schema, table.schema))
     inserted = writes.new_rows.select(no_hash, "is_removal", F.lit(False).alias("is_short"), *values)
-    return replaced.unionByName(inserted).withColumn("may_match", F.col("is_removal"))
+    return replaced.unionByName(inserted, allowMissingColumns=True).withColumn("may_match", F.col("is_removal"))
 
 
 def _merge_statement(table: UserTable, writes: Writes, view: str, narrowing: Sequence[str]) -> str:
@@ -159,7 +169,7 @@ def _merge_statement(table: UserTable, writes: Writes, view: str, narrowing: Seq
     return f"""
         MERGE INTO {table.name.sql} AS target USING {view} AS source ON {" AND ".join((same_key, in_bounds, *narrowing))}
         WHEN MATCHED AND IF({has_changed}, {failure}, source.is_removal) THEN DELETE
-        {_update_clause(table, writes.key)}
+        {_update_clause(table, writes.key) if writes.key else _reinsertion_clause(table)}
         WHEN NOT MATCHED THEN INSERT ({", ".join(map(column, names))}) VALUES ({", ".join(inserted)})"""
 
 
@@ -173,7 +183,7 @@ def _new_values(table: UserTable) -> list[str]:
 
 def _update_clause(table: UserTable, key: Sequence[str]) -> str:
     """Return the clause that updates the columns beside the key, or nothing if the source of the MERGE has no updates."""
-    if not key or table.has_identity_column:
+    if _splits_updates(table):
         return ""
     assignments = [
         f"{column('target', name)} = {value}"
@@ -181,6 +191,15 @@ def _update_clause(table: UserTable, key: Sequence[str]) -> str:
         if name.lower() not in key
     ]
     return f"WHEN MATCHED THEN UPDATE SET {', '.join(assignments)}" if assignments else ""
+
+
+def _reinsertion_clause(table: UserTable) -> str:
+    """Return the clause that inserts the rows that stay with their local values, or nothing if the table has no local columns."""
+    if not (local := table.projection.local_fields):
+        return ""
+    names = [*table.schema.names, *(each.name for each in local.values())]
+    values = [*_new_values(table), *(f"source.{alias}" for alias in local)]
+    return f"WHEN NOT MATCHED AND source.stays THEN INSERT ({', '.join(map(column, names))}) VALUES ({', '.join(values)})"
 
 
 def _same_key(table: UserTable, identity: RowIdentity, targets: Sequence[str]) -> str:
@@ -233,24 +252,26 @@ def _run_merge(spark: SparkSession, statement: str) -> None:
             spark.sql(statement)
 
 
-def latest_rows(table: UserTable, condition: str = "true") -> DataFrame:
+def latest_rows(table: UserTable, condition: str = "true", *, has_local_values: bool = False) -> DataFrame:
     """Return the table's rows that meet an SQL condition, from its latest version, in the columns `c0`, `c1`, ...
 
-    Raise TableChangedError if its columns have changed since `table` was opened.
+    With `has_local_values`, the `Projection.local_fields` follow. Raise TableChangedError if these columns have changed since
+    `table` was opened.
     """
     rows = connect.statement(table.spark, f"SELECT * FROM {table.name.sql}")
-    if table.name.projection_of(rows).schema != table.schema:
+    latest, local = table.name.projection_of(rows), table.projection.local_fields if has_local_values else {}
+    if latest.schema != table.schema or (has_local_values and latest.local_fields != local):
         raise TableChangedError
-    return table.projection.values(rows.where(condition))
+    return table.projection.values(rows.where(condition), *(f"{column(each.name)} AS {alias}" for alias, each in local.items()))
 
 
-def _present_rows(table: UserTable, writes: Writes) -> DataFrame:
+def _present_rows(table: UserTable, writes: Writes, *, has_local_values: bool = False) -> DataFrame:
     """Return the rows that the table now has for the keys that are about to be written.
 
     If the table has no key, return all rows whose `hash` is that of a row which is to be removed.
     """
     # The condition has ranges of column values that include the wanted rows, so that Delta can skip files.
-    rows = latest_rows(table, table.projection.condition(writes.keys, writes.key))
+    rows = latest_rows(table, table.projection.condition(writes.keys, writes.key), has_local_values=has_local_values)
     # `rebound` moves the query to the session of the writes, with which it is joined.
     rows, identity = rebound(rows, writes.rows.sparkSession), table.identity(writes.key)
     if not writes.key:
@@ -280,8 +301,11 @@ def explaining_failures(table: UserTable, writes: Writes) -> Iterator[None]:
         may_be_violation = is_refusal(error) or is_failed_expression(error)
         if may_be_violation and (refusal := constraints.find_refusal(table, writes.new_rows, writes.schema, writes.key)):
             raise refusal from error
+        if _NULL_REFUSED in error_text(error) and (refusal := local_columns.missing_default(table)):
+            raise refusal from error
         if is_refusal(error):
+            cause = storable_cause(error, table.name)
             raise RefusedError(
-                f"Table {table.name.shown} refuses the rows of other sites: {storable_cause(error)}. The table is unchanged."
+                f"Table {table.name.shown} refuses the rows of other sites: {cause}. The table is unchanged."
             ) from error
         raise

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 from functools import cached_property
 from typing import Self
@@ -24,6 +24,7 @@ from pfspark.sync.table.delta.details import (
     Known,
     detail_from_properties,
     read_detail,
+    replicated_properties,
 )
 from pfspark.sync.table.delta.fallbacks import try_read
 from pfspark.sync.table.delta.history import RECENT_COMMITS, Commit, History, LoggedCommit, Match, extended, read_history
@@ -60,18 +61,18 @@ class UserTable:
         """
         is_history_given = history is not None
         history = history or read_history(spark, name.sql)
-        if known and _is_as_known(history, known):
+        if known and known.listed == name.listed and _is_as_known(history, known):
             return cls(spark, name, known.detail, history, known.schema)
         try:
             detail = read_detail(spark, name)
             if is_history_given and not (known and known.detail.id == detail.id):
                 return cls.read(spark, name, known)  # the history may lack the commit that has replaced the table
-            return cls(spark, name, detail, history)
+            return cls(spark, name, detail, history)._without_local_details()
         except PySparkException as error:
             if not (error.getCondition() or "").startswith(OWNED_BY_PIPELINE):
                 raise
             logger.info("Reading the properties of %s, because it has no details: %s", name.shown, short_cause(error))
-        table = cls(spark, name, detail_from_properties(spark, name), history)
+        table = cls(spark, name, detail_from_properties(spark, name), history)._without_local_details()
         return replace(table, known_schema=table.schema)  # this fails unless the table can be read as of a version
 
     @classmethod
@@ -84,6 +85,21 @@ class UserTable:
     def read_again(self) -> Self:
         """Return the table that has this name now."""
         return self.read(self.spark, self.name)
+
+    def with_columns(self, names: Iterable[str]) -> Self:
+        """Return the same version with another list of columns. Nothing that it shows beyond this site's list may be stored."""
+        name = replace(self.name, columns=frozenset(map(str.lower, names)))
+        return replace(self, name=name, detail=read_detail(self.spark, name), known_schema=None)._without_local_details()
+
+    def _without_local_details(self) -> Self:
+        """Return the table with a `detail` that has only the names of its local columns, so that the lake may store it."""
+        if self.name.columns is None:
+            return self
+        local = self.projection.local_names
+        properties = replicated_properties(self.detail.properties, self.schema, local)
+        table = replace(self, detail=self.detail.model_copy(update={"properties": properties, "local_columns": local}))
+        vars(table)["_snapshot"] = self._snapshot  # this saves a second statement
+        return table
 
     @property
     def commit(self) -> Commit:
@@ -142,6 +158,16 @@ class UserTable:
         has_only_creation = all(each.operation == "CREATE TABLE" or not each.changes_rows for each in commits)
         oldest = commits[-1].commit
         return oldest.version == 0 and has_only_creation and not self.detail.files
+
+    @property
+    def missing_columns(self) -> list[str]:
+        """The listed columns that the table lacks."""
+        absent = [each for each in self.name.listed or () if not columns.field_named(self.schema, each)]
+        return [each for each in absent if not columns.field_named(self.projection.fields, each)]  # `schema` lacks VOID columns
+
+    def stamp_of(self, commit: Commit) -> str:
+        """Return a hash of a commit's log file. With a list it is empty, because that file has values of the local columns."""
+        return local_files.commit_stamp(self.detail.location, commit.version) if self.name.columns is None else ""
 
     def has_same_file(self, commit: Commit, stamp: str) -> bool | None:
         """Return whether a commit's log file still has the recorded hash `stamp`, or None if either hash is unavailable."""

@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
+import logging
 import re
 from collections.abc import Iterator
 from contextlib import contextmanager
 
 from pyspark.errors import AnalysisException
 
-from pfspark.storage.failures import SPARK_ERRORS, error_text, is_write_conflict, read_cause
+from pfspark.storage.failures import SPARK_ERRORS, error_text, fixed_cause, is_write_conflict, read_cause
 from pfspark.sync.table.delta.history import MARKER_PREFIX
+from pfspark.sync.table.delta.names import TableName
+
+logger = logging.getLogger(__name__)
 
 _CONDITION = r"(?m)(?:^|(?:Exception|Error)[:)] )\[(?:{})[\w.]*\]"
 """An error condition, where it starts the message of an error or of a cause. The rest of a message can quote the statement, the
@@ -28,6 +32,7 @@ _INVALID_VALUE = re.compile(r"SQLSTATE: (?:22\w{3}|P0001)\b")
 """The states of a data exception, such as in a cast or a division, and of `raise_error`."""
 _QUOTES_ROW = re.compile(_CONDITION.format("DELTA_VIOLATE_CONSTRAINT_WITH_VALUES|DELTA_EXCEED_CHAR_VARCHAR"))
 _FIRST_CONDITION = re.compile(_CONDITION.format("(?=([A-Z][A-Z_.]+))"))
+_EXCEPTION_CLASS = re.compile(r"(?m)^(?:Caused by)?: (?:\w+\.)+(\w+(?:Exception|Error))\b")
 _BEYOND_RETENTION = "TIME_TRAVEL_BEYOND_DELETED_FILE_RETENTION_DURATION"
 
 
@@ -70,12 +75,17 @@ def is_refusal(error: BaseException) -> bool:
     return _REFUSAL.search(error_text(error)) is not None
 
 
-def storable_cause(error: BaseException) -> str:
+def storable_cause(error: BaseException, table: TableName | None = None) -> str:
     """Return the cause of an error as text that may be stored in the lake, because it quotes no value of a row.
 
-    If the message may quote a value, which could never be erased, only the name of Spark's error condition is returned.
+    If the message may quote a value, which could never be erased, only the name of Spark's error condition is returned. That
+    holds for any failure on a `table` that has a list of columns: a local one can be in a file's path or in a quoted expression.
     """
     text = error_text(error)
+    if table and table.columns is not None:
+        logger.info("A statement on %s has failed: %s", table.shown, read_cause(error))
+        name = match[1] if (match := _FIRST_CONDITION.search(text) or _EXCEPTION_CLASS.search(text)) else type(error).__name__
+        return fixed_cause(error) or f"{name} (only --verbose shows the message, because it may quote a local column)"
     may_quote_value = _QUOTES_ROW.search(text) or (_INVALID_VALUE.search(text) and not isinstance(error, AnalysisException))
     if not may_quote_value:
         return read_cause(error)

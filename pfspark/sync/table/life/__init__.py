@@ -56,6 +56,18 @@ class FolderChange(Enum):
     DROPPED = auto()
 
 
+class ListChange(Enum):
+    """How the columns that this site's file lists differ from those with which the table is replicated."""
+
+    NONE = auto()
+    AT_SOURCE = auto()
+    """This site's file has changed since the last pass, and the table is the source."""
+    HERE = auto()
+    """It has changed at another table than the source, or it lists fewer columns. A reseed may send its list."""
+    ELSEWHERE = auto()
+    """This site's file may be outdated, so that a reseed could send columns that are meant to be local."""
+
+
 class Rivalry(Enum):
     """Whether two sites have rebuilt a table without a key before they heard of each other. Merging would double its rows."""
 
@@ -96,6 +108,8 @@ class Action(Enum):
     """Withdraw this site's rebuild from its rivals, and wait until one of these has replaced the others."""
     REFUSE = auto()
     """Change nothing until a user chooses a reseed, a refill or a reset, or a call may send the rebuild."""
+    REFUSE_LIST = auto()
+    """Change nothing until the sites agree about the list of columns."""
     COUNT_ROWS = auto()
     """Find out `Facts.loses_too_much` and `Facts.has_invalid_keys`, and decide again."""
     COMPARE_ROWS = auto()
@@ -128,6 +142,7 @@ class Facts:
     change: Change = Change.NONE
     folder: FolderChange = FolderChange.NONE
     rivalry: Rivalry = Rivalry.NONE
+    list_change: ListChange = ListChange.NONE
     command: Command | None = None
     verdict: Command | None = None
     sends: Allowed = Allowed.ROWS_AND_DELETIONS
@@ -185,6 +200,8 @@ def next_action(facts: Facts) -> Action:
     The first case that applies wins. COUNT_ROWS and COMPARE_ROWS are not final: they ask the caller to scan the table, add the
     result to the facts and call again.
     """
+    if facts.list_change is not ListChange.NONE and facts.folder is not FolderChange.DROPPED:
+        return _with_other_list(facts)
     if facts.command is Command.RESEED:
         return Action.RESEED
     if facts.folder is FolderChange.DROPPED:
@@ -212,6 +229,23 @@ def next_action(facts: Facts) -> Action:
     if facts.has_lost_inherited_rows and facts.may_replace_copies:
         return _unless_held(facts, Action.RESEED)
     return Action.SYNCHRONIZE
+
+
+def _with_other_list(facts: Facts) -> Action:
+    """Return the action for a table whose list of columns differs from the replicated one. No rows may be exchanged.
+
+    At the source, the new list is a rebuild, and is sent under the same conditions as a dropped column.
+    """
+    if facts.command is Command.RESEED and facts.list_change is not ListChange.ELSEWHERE:
+        return Action.RESEED
+    if facts.command is not None or facts.verdict is Command.REJECT:  # these would write the replicated rows
+        return Action.REFUSE_LIST
+    if facts.change is Change.DROPPED:
+        return _after_drop(facts)
+    is_damaged = facts.change in (Change.REWOUND, Change.TORN, Change.UNFILLED, Change.OCCUPIED)
+    if facts.list_change is not ListChange.AT_SOURCE or is_damaged or facts.has_other_writers or not facts.may_replace_copies:
+        return Action.REFUSE_LIST
+    return _unless_held(facts, Action.RESEED)
 
 
 def _after_drop(facts: Facts) -> Action:

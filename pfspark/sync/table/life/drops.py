@@ -23,7 +23,7 @@ def announce_drop(observed: Observation) -> Generation:
     generation = next_generation(observed).model_copy(update={"is_dropped": True})
     # The founder's first change set, which is empty.
     manifest = Manifest(
-        format=format_for(state.table.key, generation),
+        format=format_for(state.table.key, generation, state.table.listed),
         id=uuid.uuid4().hex,
         writer=generation.founder,
         previous=START,
@@ -34,6 +34,7 @@ def announce_drop(observed: Observation) -> Generation:
         source=observed.request.source_of(state.table.table_id),
         commit=state.table.commit,
         generation=generation,
+        listed=state.table.listed,
     )
     listing = observed.listing.at_least(generation)
     obsolete, no_versions = rewriting.obsolete_sets(listing, generation.founder), observed.lookup.evaluator.spark.range(0)

@@ -72,7 +72,8 @@ def _unsent_rebuild(table: TableView, state: State, commits: Sequence[LoggedComm
         return earlier
     recorded = state.table.detail
     has_other_partitions = recorded is not None and recorded.partition_columns != table.detail.partition_columns
-    has_other_shape = has_other_partitions or table.schema != state.table.table_schema
+    has_other_columns = state.table.listed == table.name.listed and table.schema != state.table.table_schema
+    has_other_shape = has_other_partitions or has_other_columns
     redefines = has_other_shape or any(each.replaces_table for each in overwrites) or bool(earlier and earlier.redefines)
     last, first = overwrites[0].commit, overwrites[-1].commit
     if earlier and earlier.first_version is not None:
@@ -144,16 +145,17 @@ def _has_lost_write(table: TableView, last: TablePosition) -> bool:
 def _lost_column(table: TableView, last: TablePosition, commits: Sequence[LoggedCommit]) -> str | None:
     """Return a clause about a column that was dropped, renamed or given an unsuitable type since the last pass, or None.
 
-    A column that is missing only because of a RESTORE does not count. One that was dropped and added again does.
+    A column that is missing only because of a RESTORE or a new list does not count. One that was dropped and added again does.
     """
+    former = table.name.selected(last.table_schema)
     try:
         # The former columns that the table no longer has (flagged `is_added`), or has with a narrower type.
-        lost = columns.lacking(table.schema, last.table_schema)
+        lost = columns.lacking(table.schema, former)
     except columns.IncompatibleError as error:
         return f"{error}, now and before"
     if lost and not _is_rolled_back(table, last, commits):
         return f"column {'.'.join(lost[0].path)} was {'dropped or renamed' if lost[0].is_added else 'narrowed'}"
-    return _dropped_and_added(last.table_schema, commits)
+    return _dropped_and_added(former, commits)
 
 
 def _is_rolled_back(table: TableView, last: TablePosition, commits: Iterable[LoggedCommit]) -> bool:

@@ -12,7 +12,7 @@ from pfspark.errors import RefusedError
 from pfspark.sync.control.holds import REBUILD_EFFECTS
 from pfspark.sync.control.requests import Command
 from pfspark.sync.table.change_sets import generations
-from pfspark.sync.table.life import Action, Change, drops, refusals, rivals, verdicts
+from pfspark.sync.table.life import Action, Change, column_lists, drops, refusals, rivals, verdicts
 from pfspark.sync.table.life.observation import Observation
 from pfspark.sync.table.life.ruling import Ruling
 from pfspark.sync.table.notices import Kind, Notice
@@ -147,6 +147,11 @@ def _refuse(ruling: Ruling, supervisor: Supervisor) -> None:
     raise refusals.refuse_table(observed.request, change, cause, table=observed.table, recorded=recorded)
 
 
+def _refuse_list(ruling: Ruling, _supervisor: Supervisor) -> None:
+    """Raise the error for a table about whose columns the sites disagree."""
+    raise column_lists.refuse_other_list(ruling.observed, ruling.facts.list_change)
+
+
 def _remember_rebuild(ruling: Ruling, supervisor: Supervisor) -> None:
     """Store a rebuild that the pass leaves unsent, because the table's log may lose its commit before another pass sends it."""
     observed, rebuild = ruling.observed, ruling.finding.rebuild
@@ -174,4 +179,5 @@ ACTIONS: Mapping[Action, Callable[[Ruling, Supervisor], None]] = {
     Action.WAIT: _wait,
     Action.YIELD: _yield,
     Action.REFUSE: _refuse,
+    Action.REFUSE_LIST: _refuse_list,
 }

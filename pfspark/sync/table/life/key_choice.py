@@ -11,6 +11,7 @@ from pfspark.errors import RefusedError, UsageError
 from pfspark.model.command_lines import run
 from pfspark.sync.table.change_sets.manifests import describe_key
 from pfspark.sync.table.delta import keys
+from pfspark.sync.table.life.column_lists import require_listed_key
 from pfspark.sync.table.life.observation import Observation
 from pfspark.sync.table.request import Request
 from pfspark.sync.table.rows.row_identity import is_usable_key
@@ -41,6 +42,7 @@ def key_of_pass(observed: Observation) -> tuple[str, ...]:
             f"No rows of table {request.name.shown} have arrived from another site, so its key is unknown. Nothing was changed. "
             f"{_NAME_A_KEY} To fetch the rows of other sites first, {request.commands.of_lake('run', '--flush')}."
         )
+    require_listed_key(request, NO_KEY)  # a refusal makes the warning needless
     _warn_about_missing_key(observed)
     return NO_KEY
 
@@ -58,6 +60,7 @@ def key_for_reseed(observed: Observation) -> tuple[str, ...]:
     if request.insists_on_key and request.key is None and usable is not None:
         return usable
     declared = keys.declared_key(table, request.key)
+    require_listed_key(request, (former or NO_KEY) if declared is None else declared)
     return (usable or NO_KEY) if declared is None else declared
 
 

@@ -109,7 +109,7 @@ def withdraw_overwrite(observed: Observation) -> bool:
     manifest = Manifest(
         format=sent.manifest.format, id=uuid.uuid4().hex, writer=last.writer, previous=last.number, number=last.number + 1,
         versions=0, key=last.key, columns=last.columns, source=last.source, commit=last.commit, generation=last.generation,
-        overwrite=sent.overwrite.model_copy(update={"micros": _WITHDRAWN}),
+        overwrite=sent.overwrite.model_copy(update={"micros": _WITHDRAWN}), listed=last.listed,
     )  # fmt: skip
     observed.request.store.submit_rows(batches.posts(observed.lookup.evaluator.spark.range(0), manifest))
     return True

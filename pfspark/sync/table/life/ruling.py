@@ -14,7 +14,20 @@ from pfspark.sync.control.options import Options
 from pfspark.sync.control.requests import Command
 from pfspark.sync.records import digest
 from pfspark.sync.table.delta.details import APPEND_ONLY
-from pfspark.sync.table.life import Action, Change, Facts, FolderChange, Loss, Rivalry, next_action, refusals, reseeding, verdicts
+from pfspark.sync.table.life import (
+    Action,
+    Change,
+    Facts,
+    FolderChange,
+    ListChange,
+    Loss,
+    Rivalry,
+    column_lists,
+    next_action,
+    refusals,
+    reseeding,
+    verdicts,
+)
 from pfspark.sync.table.life.identity import RECREATED, Finding, find_change
 from pfspark.sync.table.life.key_choice import key_for_reseed
 from pfspark.sync.table.life.observation import Observation, Rebuild
@@ -52,6 +65,7 @@ def rule_on_table(
     pass has done so for the same data. `equals_replicated` makes that comparison, and `unequal_basis` identifies the data for
     which the last refusal found a difference. Without `holds`, no verdict counts. Nothing is changed.
     """
+    list_change = column_lists.find_list_change(observed)
     observed = reseeding.after_interrupted_reseed(observed)
     finding = _find_table_change(observed)
     is_load = finding.change in (Change.OVERWRITTEN, Change.REBUILT) and _only_feeds(observed, holds)
@@ -59,7 +73,7 @@ def rule_on_table(
         finding = Finding(Change.OVERWRITTEN, rebuild=replace(finding.rebuild, redefines=False))
     if finding.change is Change.NONE:
         observed = reseeding.in_extending_generation(observed) or observed
-    facts, rebuilt_at = _known_facts(observed, finding, holds)
+    facts, rebuilt_at = _known_facts(observed, finding, list_change, holds)
     if is_load:
         facts = replace(facts, rivalry=Rivalry.NONE, has_unapplied_rows=False)
     basis, loss = _basis(observed), ""
@@ -71,6 +85,8 @@ def rule_on_table(
             facts, loss = replace(facts, loses_too_much=True), held.subject
         else:
             facts, loss = _with_loss(facts, observed)
+    if action in (Action.SYNCHRONIZE, Action.RESEED):
+        column_lists.require_listed_columns(observed, is_reseed=action is Action.RESEED)
     if rebuilt_at and facts.command is None:
         is_approved = bool(facts.loses_too_much) and facts.verdict is Command.APPROVE
         is_sendable = facts.may_send_new_rows or action is not Action.SYNCHRONIZE
@@ -165,7 +181,9 @@ def _was_rebuilt_without_records(observed: Observation) -> bool:
     return has_sent_rows and not (is_source or has_received or reseeding.is_unedited_copy(observed))
 
 
-def _known_facts(observed: Observation, finding: Finding, holds: Holds | None) -> tuple[Facts, int | None]:
+def _known_facts(
+    observed: Observation, finding: Finding, list_change: ListChange, holds: Holds | None
+) -> tuple[Facts, int | None]:
     """Return the facts about the table that the logs show without a scan, and the time of its last rebuild.
 
     The time is in microseconds. It is None unless the other sites may lack that rebuild.
@@ -176,10 +194,12 @@ def _known_facts(observed: Observation, finding: Finding, holds: Holds | None) -
     has_waiting_rows = bool(observed.tally.waiting.get(Wait.SEND)) or bool(state and state.summary.held)
     manifests = (each.manifest for each in observed.listing.sets)
     sent_by_others = [each for each in manifests if each.has_had_versions and each.store != request.store.name]
+    has_changed = change is not Change.NONE or list_change is not ListChange.NONE
     facts = Facts(
         change=change,
         folder=folder,
         rivalry=rivalry,
+        list_change=list_change,
         command=_command(observed.options),
         verdict=verdicts.on_table(observed, holds) if holds else None,
         sends=observed.options.allowed_to_send,
@@ -187,7 +207,7 @@ def _known_facts(observed: Observation, finding: Finding, holds: Holds | None) -
         has_key=bool(state and state.table.key),
         is_redefined=_is_redefined(observed, finding),
         # Without a state, other writers are assumed, because a lake that has lost its records may have lost their rows too.
-        has_other_writers=bool(sent_by_others) or state is None or (change is not Change.NONE and _has_local_rival(observed)),
+        has_other_writers=bool(sent_by_others) or state is None or (has_changed and _has_local_rival(observed)),
         has_unsent_edits=any(each.operation for each in observed.user_commits) or has_waiting_rows,
         has_lost_inherited_rows=reseeding.has_lost_inherited_rows(observed),
         has_edits_unseen_by_reseed=reseeding.has_edits_unseen_by_reseed(observed),
@@ -260,9 +280,10 @@ def _copies_accept_edits(observed: Observation) -> bool:
 
 
 def _basis(observed: Observation) -> str:
-    """Return a digest of all that a count or a comparison depends on: the versions of both sides, the limit and the key."""
+    """Return a digest of all that a count or a comparison depends on: the versions of both sides, the limit, key and list."""
     table, request = observed.table, observed.request
-    return digest(table and (table.detail.id, table.commit.version), observed.listing.digest, observed.options.limit, request.key)
+    settings = observed.options.limit, request.key, *(request.name.listed or ())
+    return digest(table and (table.detail.id, table.commit.version), observed.listing.digest, *settings)
 
 
 def _with_loss(facts: Facts, observed: Observation) -> tuple[Facts, str]:
@@ -273,6 +294,7 @@ def _with_loss(facts: Facts, observed: Observation) -> tuple[Facts, str]:
     """
     table, evaluator = observed.table, observed.lookup.evaluator
     assert table is not None
+    column_lists.require_listed_columns(observed, is_reseed=True)
     is_sent_as_edits = facts.change is Change.REBUILT and facts.has_other_writers
     key = observed.listing.key if is_sent_as_edits else key_for_reseed(observed)
     if key:

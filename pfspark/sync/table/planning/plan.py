@@ -21,7 +21,7 @@ from pfspark.sync.table.delta.keyless import NewKeys
 from pfspark.sync.table.delta.layouts import Layout
 from pfspark.sync.table.delta.schema_changes import Prerequisite
 from pfspark.sync.table.delta.view import TableView
-from pfspark.sync.table.life import Action, key_choice, refusals
+from pfspark.sync.table.life import Action, column_lists, key_choice, refusals
 from pfspark.sync.table.life.observation import Observation
 from pfspark.sync.table.planning import layout_source
 from pfspark.sync.table.planning.layout_source import Alteration
@@ -301,6 +301,7 @@ def _combine_columns(observed: Observation, situation: Situation) -> Columns:
     # `table` is None if the pass replaces the table: its columns do not count. `written_table` has it, for its Delta features.
     request, table, listing = observed.request, observed.table, observed.listing
     key = key_choice.key_of_pass(observed)
+    column_lists.require_listed_key(request, key)
     schema = folder_schema = listing.schema(listing.complete)
     if table:
         schema = refusals.combined_schema(request, folder_schema, table, key, is_new=situation is Situation.FIRST)

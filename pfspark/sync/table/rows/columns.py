@@ -18,7 +18,7 @@ INTEGERS = (T.ByteType, T.ShortType, T.IntegerType, T.LongType)
 FLOATS = (T.FloatType, T.DoubleType)
 TEXTS = (T.StringType, T.CharType, T.VarcharType)
 MAX_PRECISION = 38
-_LENGTH_METADATA = "__CHAR_VARCHAR_TYPE_STRING"
+LENGTH_METADATA = "__CHAR_VARCHAR_TYPE_STRING"
 _GEOSPATIAL_TYPES = ("geometry", "geography")
 """Spark can neither hash nor compare their values. PySpark 4.0 has no classes for them."""
 
@@ -81,7 +81,7 @@ def portable_type(kind: T.DataType, path: Path = ()) -> T.DataType:
 
 def declared_type(field: T.StructField) -> str:
     """Return the type of a table's column in lower case, with the lengths of CHAR and VARCHAR, which a DataFrame hides."""
-    return str(field.metadata.get(_LENGTH_METADATA) or field.dataType.simpleString())
+    return str(field.metadata.get(LENGTH_METADATA) or field.dataType.simpleString())
 
 
 def is_compared_exactly(field: T.StructField) -> bool:

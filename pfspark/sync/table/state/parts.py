@@ -9,13 +9,13 @@ from pydantic import Field
 from pyspark.sql.types import StructType
 
 from pfspark.rules.row_decisions import Wait
-from pfspark.storage.delta import local_files
 from pfspark.sync.records import digest
 from pfspark.sync.table.change_sets.generations import Generation
 from pfspark.sync.table.change_sets.listing import Folder, Position
 from pfspark.sync.table.delta.details import Detail, Known
 from pfspark.sync.table.delta.history import Commit
 from pfspark.sync.table.delta.layouts import Layout
+from pfspark.sync.table.delta.names import ColumnList
 from pfspark.sync.table.delta.view import TableView
 from pfspark.sync.table.notices import Kind, Notice
 from pfspark.sync.table.rows import columns
@@ -85,9 +85,10 @@ class TablePosition:
         commit: That version, or None until then.
         columns: The portable schema that the table had in it, as JSON.
         key: The names of its key columns.
+        listed: The columns that this site's file listed then.
         marker: The text by which the last write of the sync is found in the table's history.
         detail: Its properties, unless the pass has changed them.
-        stamp: The `local_files.commit_stamp` of that version.
+        stamp: The `TableView.stamp_of` that version.
         written: The version that has the `marker`, if the pass has made that write.
         padded_columns: Its `TableView.padded_columns`, unless an earlier release has left the state.
         removed_edits: The versions before and after each series of unsent edits that a rejection must still bring back.
@@ -100,6 +101,7 @@ class TablePosition:
     commit: Commit | None = None
     columns: dict[str, Any]
     key: tuple[str, ...]
+    listed: ColumnList = None
     marker: str | None = None
     detail: Detail | None = None
     stamp: str = ""
@@ -113,7 +115,9 @@ class TablePosition:
     @property
     def known_table(self) -> Known | None:
         """The table's details and schema at `commit`, or None if not recorded. The next pass reuses them if nothing changed."""
-        return Known(self.commit, self.detail, self.table_schema, self.stamp) if self.commit and self.detail else None
+        if not (self.commit and self.detail):
+            return None
+        return Known(self.commit, self.detail, self.table_schema, self.stamp, self.listed)
 
     @property
     def table_schema(self) -> StructType:
@@ -126,15 +130,14 @@ class TablePosition:
 
     def with_definition_of(self, table: TableView) -> Self:
         """Return this position with a table's columns and properties, which `known_table` gives to the next pass."""
-        return replace(self, columns=table.schema.jsonValue(), detail=table.detail)
+        return replace(self, columns=table.schema.jsonValue(), listed=table.name.listed, detail=table.detail)
 
     def at_commit(self, table: TableView, commit: Commit) -> Self:
         """Return this position moved to one of its table's commits.
 
         A recorded table ID is kept, because `table` has another ID if it was replaced after that commit.
         """
-        stamp = local_files.commit_stamp(table.detail.location, commit.version)
-        return replace(self, table_id=self.table_id or table.detail.id, commit=commit, stamp=stamp)
+        return replace(self, table_id=self.table_id or table.detail.id, commit=commit, stamp=table.stamp_of(commit))
 
 
 @dataclass(frozen=True, kw_only=True)

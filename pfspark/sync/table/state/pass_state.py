@@ -217,6 +217,7 @@ class State:
     def after_unrecorded_reseed(self, table: TableView, sent: Manifest) -> State:
         """Return this state moved to the version of a table that a reseed has `sent`, although it could not store its state."""
         moved = replace(self.table, table_id=table.detail.id, commit=sent.commit, columns=sent.columns, key=sent.key, stamp="")
+        moved = replace(moved, listed=sent.listed)
         return replace(self, confirms=None, table=replace(moved, detail=None, marker=None, written=None, unsent_rebuild=None))
 
     def with_versions_checked(self) -> State:
@@ -236,7 +237,9 @@ class State:
     def retired(self, drop: Generation, *, incarnation: int, after_step: int) -> State:
         """Return a state without records that only identifies this table, whose replication has ended with a `drop`."""
         step, last = next_step(after_step), self.table
-        table = TablePosition(key=last.key, columns=last.columns, table_id=last.table_id, commit=last.commit, stamp=last.stamp)
+        table = TablePosition(
+            key=last.key, columns=last.columns, listed=last.listed, table_id=last.table_id, commit=last.commit, stamp=last.stamp
+        )
         folder = FolderPosition(generation=drop, writer=self.folder.writer, incarnation=incarnation)
         return State(table=table, folder=folder, step=step, first_step=step, merged_after=step - 1)
 
