@@ -37,7 +37,7 @@ class Switchover:
         Args:
             tables: Names or paths of tables, as `pfspark tables` shows them. The last part is enough if it is unique. Defaults to
                 all, including those of a replicated schema that no call has seen yet.
-            sites: The sites to wait for, by the names of their stores or hosts. Defaults to all others that are not retired.
+            sites: The sites to wait for, by the names of their stores or hosts. Defaults to all others that replicate a table.
             at_most: How long to wait, as a timedelta or a text such as `10m`. With zero, the sites are read once.
             org: Organization name. Optional if the lake has only one.
             progress: Called after each reading of the sites, with the completed and total number of pairs of a table and a site.
@@ -56,7 +56,9 @@ class Switchover:
         named = [sites] if isinstance(sites, str) else list(sites or ())
         selected = sites_of(self._context, self._context.resolve_org(org), named)
         names = [os.fspath(each) for each in listed]
-        return wait_for_tables(selected, names, parse_wait(at_most), progress or (lambda done, total: None))
+        return wait_for_tables(
+            selected, names, parse_wait(at_most), progress or (lambda done, total: None), needs_all_sites=bool(named)
+        )
 
 
 def sites_of(context: LakeContext, org: str, names: Sequence[str] = ()) -> Sites:
@@ -68,6 +70,7 @@ def sites_of(context: LakeContext, org: str, names: Sequence[str] = ()) -> Sites
     from pfspark.sync.switchover.sites import Sites
 
     hosts, rows = context.hosts(org), [row for (owner, _), row in context.directory("stores").items() if owner == org]
+    rows = [row for row in rows if not (hosts and row["store"] in hosts.removed_stores)]
     in_service = [row["store"] for row in rows if not row["retired"]]
     known = {host: [each for each in hosts.stores_of(host) if each in in_service] for host in hosts.lakes} if hosts else {}
     known = {host: stores for host, stores in known.items() if stores} | {row["store"]: [row["store"]] for row in rows}

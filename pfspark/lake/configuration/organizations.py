@@ -16,10 +16,12 @@ from pyspark.sql import functions as F
 
 from pfspark.config.files import values
 from pfspark.config.files.documents import Document, organization_document
+from pfspark.config.files.schemas import format_schemas
 from pfspark.config.policy import DEFAULT_ORG, differences, differences_text, expand_groups, load_profile, override
 from pfspark.config.resources import conf_folder
+from pfspark.config.schema_specs import SchemaSpec, specs_of
 from pfspark.errors import RefusedError, UsageError
-from pfspark.lake.configuration import host_planning, planning
+from pfspark.lake.configuration import host_planning, host_removal, planning
 from pfspark.lake.configuration.planning import OrganizationState, Plan
 from pfspark.lake.context import LakeContext, When
 from pfspark.lake.editing import name_warnings
@@ -41,6 +43,7 @@ from pfspark.query.syncs import sync_health
 from pfspark.replication.hosts.topology import hosts_of
 from pfspark.replication.state import organizations
 from pfspark.spark.graph.dag import rule
+from pfspark.storage.delta import table_creation
 
 
 class Organizations:
@@ -115,7 +118,7 @@ def plan_declaration(
         name = values.organization(org)
     existing = _stores(context, name)
     stores = {} if prune else {each: row["site"] for each, row in existing.items() if not row["retired"]}
-    declaration = organization.read(content, file, stores)
+    declaration = host_planning.with_retirement(organization.read(content, file, stores), existing)
     if prune and not declaration.stores:
         raise UsageError(f"{file}: No stores are declared, so pruning would remove them all. Add a [stores.NAME] table.")
     retiring, retired = ({each for each, row in rows.items() if row.get("retired")} for rows in (declaration.stores, existing))
@@ -134,19 +137,35 @@ def plan_declaration(
     hosting = check_peers(context, name, hosting.editing_at(store, candidates), is_new=entry is None)
     editor = _editing_store(context.current(), name, store, [each for each in candidates if hosting.is_local(each)])
     versions = _edit_versions(context)
+    state = _organization_state(context, name, editor, prune=prune)
+    if prune:
+        hosting = host_removal.prune(context, name, hosting, declaration.hosts, state.view)
     plan = planning.plan(
         declaration,
-        replace(_organization_state(context, name, editor, prune=prune), hosting=hosting),
+        replace(state, hosting=hosting),
         prune=prune,
         at=context.checked_time(at) or datetime.now(UTC),
         place=time.time_ns(),
     )
     if entry is not None and any(row["action"] != Action.SET_FOLDER for row in plan.rows["edits"]):
         check_hierarchy_is_current(context, name, hosting)
+    _check_erasure_limits(context, declaration.schemas)
     name_warnings.check_stores(plan.rows["stores"], existing.values())
     # Also compare with folders that will be pruned: a misspelled path would replace a folder with an empty one.
     name_warnings.check_folders(declaration.folders, plan.paths)
     return replace(plan, made_of=versions)
+
+
+def _check_erasure_limits(context: LakeContext, schemas: Mapping[str, SchemaSpec]) -> None:
+    """Raise RefusedError if this lake cannot erase deleted rows within the limit of some schema."""
+    if not (limits := {name: limit for name, each in schemas.items() if (limit := each.erasure_limit)}):
+        return
+    from pfspark.sync.replicate import erasure
+
+    history = table_creation.retained_history(context.tables)
+    for name, limit in limits.items():
+        if problem := erasure.history_problem(limit, history, context.where, lambda shortest: f"declare {shortest}"):
+            raise RefusedError(f"Nothing was changed, because of [schemas.{name}]: {problem}.")
 
 
 def _edit_versions(context: LakeContext) -> tuple[int, ...]:
@@ -213,7 +232,15 @@ def declaration_record(
         **formatted,
         **({"hosts": {name: each["lake"] for name, each in declaration["hosts"].items()}} if "hosts" in declaration else {}),
         "links": [planning.as_strings(each) for each in declaration["links"]],
+        **({"schemas": dict(_flat_schemas(declaration["schemas"]))} if "schemas" in declaration else {}),
     }
+
+
+def _flat_schemas(schemas: Mapping[str, Any]) -> Iterator[tuple[str, dict[str, str]]]:
+    """Yield the settings of each schema as strings, and those of each table under the name `schema.table`."""
+    for name, settings in schemas.items():
+        yield name, planning.as_strings({each: value for each, value in settings.items() if each != "tables"})
+        yield from ((f"{name}.{table}", planning.as_strings(each)) for table, each in settings.get("tables", {}).items())
 
 
 def update_options(
@@ -312,7 +339,8 @@ def _declaration(
         for name, keys in (("stores", ("store",)), ("links", ("from_site", "to_site")))
     )
     hosts = hosts_of(row, stores.values())
-    stores = {key: {**each, "host": hosts and hosts.stores[each["store"]]} for key, each in stores.items()}
+    removed = hosts.removed_stores if hosts else set()
+    stores = {key: {**each, "host": hosts and hosts.stores[key[0]]} for key, each in stores.items() if key[0] not in removed}
     local = hosts.stores_of(hosts.local) if hosts else [name for (name,) in sorted(stores)]
     names = [name for name in local if not stores[name,]["retired"]]
     sites = {each["site"] for each in stores.values()}  # links to sites without stores are omitted
@@ -329,10 +357,11 @@ def _declaration(
         "stores": {name: planning.format_store(each) for (name,), each in sorted(stores.items())},
         "links": planning.format_links({pair: row for pair, row in links.items() if {*pair} <= sites}),
         "folders": {
-            path: planning.format_folder(view.folders[planning.unique_folder(view, path, refs)])
+            path: planning.format_folder(view.folders[planning.unique_folder(view, path, refs)], without=removed)
             for path, refs in sorted(view.paths().items())
             if not all(each in replicated for ref in refs for each in view.descendants(ref) if not view.folders[each].dead)
         },
+        **({"schemas": schemas} if (schemas := format_schemas(specs_of(row))) else {}),
     }
     return reader.at[org], declaration, editor
 

@@ -22,7 +22,7 @@ class Kind(StrEnum):
     LAYOUT = auto()
     """A change of the source's layout that the table has refused."""
     EDITED_COPY = auto()
-    """Unsent edits at a site that has only ever received the table."""
+    """Unsent edits at a site that may not write the table, or has only ever received it."""
     RETIREMENT = auto()
     """A table that is no longer replicated, because some site has dropped it."""
 
@@ -76,7 +76,10 @@ class PassLog:
             (self.reports.held if each.kind is Kind.HOLD else self.reports.left_out)(self._path, each.text)
 
     def report_differences(self) -> None:
-        """Report each site whose table differs from this one as a row that was left out, so that the sync does not succeed."""
+        """Report each site whose table has another checksum than this one, although both have applied the same changes.
+
+        Each counts as one row that was left out, so that the sync does not succeed.
+        """
         self.report(*(Notice(each.problem) for each in (self.facts.differences.values() if self.facts else ())))
 
     def health_changes(self) -> dict[str, object]:
