@@ -5,7 +5,7 @@ from __future__ import annotations
 from functools import reduce
 from operator import or_
 
-from pyspark.sql import Column, DataFrame
+from pyspark.sql import Column, DataFrame, Window
 from pyspark.sql import functions as F
 
 from pfspark.rules import predecessors, row_instances, row_versions
@@ -27,6 +27,13 @@ from pfspark.spark.graph.dag import rule
 
 FEED = "key string, hash bigint, is_insertion boolean, commit_cn bigint, commit_at timestamp"
 """A row that a commit has inserted or removed. An update does both."""
+
+
+@rule(FEED)
+def without_times_of_equal_rows(feed: DataFrame) -> DataFrame:
+    """Return a `FEED` without the times of the commits that have left a row's hash as it was, so that they win no conflict."""
+    surplus = F.sum(F.when(F.col("is_insertion"), 1).otherwise(-1)).over(Window.partitionBy("key", "commit_cn", "hash"))
+    return feed.withColumn("commit_at", F.when(surplus != 0, F.col("commit_at")))
 
 
 @rule(CHANGED)

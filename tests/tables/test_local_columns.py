@@ -332,3 +332,49 @@ def test_failed_read_does_not_store_the_path_of_a_local_partition(hosts):
         eu.replicate(**options)
         assert "FAILED_READ_FILE" in eu.problems["t"] and SECRET not in eu.problems["t"]
     assert_private(eu, us)
+
+
+@pytest.mark.exhaustive
+def test_later_edit_of_a_local_column_wins_no_conflict(hosts):
+    eu, us = hosts
+    declare(eu, us)
+    create_source(eu)
+    eu.replicate(), us.replicate()
+    eu["t"].sql("UPDATE $t SET v = 'earlier' WHERE id = 0")
+    us["t"].sql("UPDATE $t SET v = 'later' WHERE id < 2")
+    eu["t"].sql(f"UPDATE $t SET extra = '{SECRET}'")
+    eu.replicate(), us.replicate()
+    assert us["t"].conflicts() == [(0, "earlier", "eu", False)] and us["t"].values()[1] == "later"
+
+
+@pytest.mark.exhaustive
+def test_rejected_deletion_says_where_the_local_values_are(hosts, caplog):
+    eu, us = hosts
+    declare(eu, us)
+    create_source(eu)
+    eu.replicate()
+    eu["t"].sql("DELETE FROM $t WHERE id > 0"), eu.replicate(max_delete=1)
+    eu.decide(t="reject"), eu.replicate(max_delete=1)
+    assert eu["t"].values("tax") == {0: f"{SECRET} 0", 1: DEFAULT, 2: DEFAULT, 3: DEFAULT}
+    assert "the defaults of its local columns (Tax, extra, area)" in caplog.text
+
+
+@pytest.mark.exhaustive
+def test_mapped_and_clustered_copy_keeps_its_local_columns_when_the_list_changes(hosts):
+    eu, us = hosts
+    declare(eu, us, columns=("id", "v", "extra"))
+    us["t"].sql(
+        """CREATE TABLE $t (id INT NOT NULL, `my note` VARCHAR(12), v STRING, extra STRING, tags MAP<STRING, INT>) USING delta
+        CLUSTER BY (`my note`) TBLPROPERTIES (delta.columnMapping.mode = 'name', delta.enableChangeDataFeed = true)"""
+    )
+    create_source(eu)
+    eu.replicate(), us.replicate()
+    us["t"].sql(f"UPDATE $t SET `my note` = '{SECRET}' || id, tags = map('{SECRET}', id)")
+    local = us["t"].rows("id", "`my note`", "tags")
+    for columns in ("id", "v"), ("id", "v", "extra"):
+        declare(eu, us, columns=columns), eu.replicate(), us.replicate()
+        assert us.problems == {} and {*names(us)} == {*columns, "my note", "tags"}
+        assert us["t"].rows("id", "`my note`", "tags") == local and us["t"].detail().clusteringColumns == ["my note"]
+        with pytest.raises(Exception, match="EXCEED"):
+            us["t"].sql("UPDATE $t SET `my note` = repeat('x', 13)")
+    assert_private(eu, us)

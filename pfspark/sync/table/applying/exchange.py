@@ -19,7 +19,7 @@ from typing import NamedTuple
 
 from pfspark.rules.row_decisions import Situation
 from pfspark.sync.table.applying import altering, compaction
-from pfspark.sync.table.applying.advice import advise_feed, advise_identity
+from pfspark.sync.table.applying.advice import advise_feed, advise_identity, advise_local_values
 from pfspark.sync.table.applying.sending import send
 from pfspark.sync.table.applying.writing import discard_abandoned_write, finish_layout, prepare_creation, require_current, write
 from pfspark.sync.table.change_sets import rewriting
@@ -71,6 +71,7 @@ def carry_out(exchange: Exchange, state: State, supervisor: Supervisor) -> State
     if (confirmed := write(plan, decisions, composed, replacement, state, log.reports)) is None:
         return None
     supervisor.renew()
+    advise_local_values(plan, has_restored_rows=not decisions.inputs.restored.is_empty)
     if confirmed.layout.pending_layout:
         confirmed = finish_layout(observed, confirmed)
     if plan.alteration:

@@ -101,7 +101,10 @@ def changed_keys(observed: Observation, table: TableView, key: Sequence[str], co
         f"_commit_version * {NUMBERS_PER_COMMIT} AS commit_cn",
         f"{_commit_time(observed, table, commits)} AS commit_at",
     )
-    changed = materialized(evaluator, row_checks.net_changes(lazy(events, row_checks.FEED, count).node), count)
+    listed = lazy(events, row_checks.FEED, count).node
+    if table.detail.local_columns:  # a later update of only these must not make an edit look newer
+        listed = row_checks.without_times_of_equal_rows(listed)
+    changed = materialized(evaluator, row_checks.net_changes(listed), count)
     # The feed need only list every changed key. Try the cheapest proof first: the number of keys, the metrics, then the files.
     if (changed.count or 0) >= count:
         return changed

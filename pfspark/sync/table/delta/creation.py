@@ -35,7 +35,7 @@ def create_empty(spark: SparkSession, name: TableName, schema: StructType, wante
     """
     *candidates, plainest = _from_richest_to_plainest(wanted)
     for initial in candidates:
-        if first_failure(spark, name, _statement(name, schema, initial, creator)) is None:
+        if first_failure(spark, None, _statement(name, schema, initial, creator)) is None:
             break
     else:
         spark.sql(_statement(name, schema, initial := plainest, creator))

@@ -205,8 +205,10 @@ def make_changes(table: UserTable, changes: Sequence[LayoutChange]) -> list[Omis
     return omitted
 
 
-def first_failure(spark: SparkSession, name: TableName, *statements: str) -> str | None:
-    """Run statements on a table until one fails, and return the cause of that failure, or None if all have succeeded.
+def first_failure(spark: SparkSession, table: TableName | None, *statements: str) -> str | None:
+    """Run statements until one fails, and return the cause of that failure, or None if all have succeeded.
+
+    `table` is the one that they change, or None if they create one, which has no local columns to quote.
 
     Raises:
         TableChangedError: If the cause is a concurrent statement.
@@ -220,5 +222,5 @@ def first_failure(spark: SparkSession, name: TableName, *statements: str) -> str
             raise
         if is_race(error):
             raise TableChangedError from error
-        return storable_cause(error, name)
+        return storable_cause(error, table)
     return None

@@ -54,7 +54,7 @@ def overwrite(table: UserTable, writes: Writes, *, current: Layout, wanted: Layo
         RefusedError: If the table refuses a row.
     """
     keeps_shape = has_shape(current, table.schema, wanted, writes.schema)
-    keeps_schema = keeps_shape or _gains_by_merging(current, table.schema, wanted, writes.schema)
+    keeps_schema = keeps_shape or _gains_by_merging(table, current, wanted, writes.schema)
     local = local_columns.carried_fields(table, keeps_schema=keeps_schema)
     rows = _new_rows(table, writes, local)
     if expected:
@@ -102,14 +102,15 @@ def _keeps_files_and_expressions(current: Layout, wanted: Layout) -> bool:
     return keeps_expressions and current.partition_columns == wanted.partition_columns
 
 
-def _gains_by_merging(current: Layout, present: StructType, wanted: Layout, schema: StructType) -> bool:
+def _gains_by_merging(table: UserTable, current: Layout, wanted: Layout, schema: StructType) -> bool:
     """Return whether the overwrite should use `mergeSchema` instead of `overwriteSchema`.
 
     Overwriting the schema would remove NOT NULL and generated columns for good. Merging keeps them, but works only if columns are
     merely added or moved, and the partitioning and the expressions stay.
     """
-    has_much_to_lose = any(each.is_required or each.generated for each in current.columns.values())
-    only_adds = all(each in schema.fields for each in present) and current.void_columns.keys() <= wanted.void_columns.keys()
+    has_restrictions = any(each.is_required or each.generated for each in current.columns.values())
+    has_much_to_lose = has_restrictions or bool(table.detail.local_columns)  # a layout does not show what these have
+    only_adds = all(each in schema.fields for each in table.schema) and current.void_columns.keys() <= wanted.void_columns.keys()
     return has_much_to_lose and only_adds and _keeps_files_and_expressions(current, wanted)
 
 

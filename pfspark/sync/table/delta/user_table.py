@@ -88,7 +88,7 @@ class UserTable:
 
     def with_columns(self, names: Iterable[str]) -> Self:
         """Return the same version with another list of columns. Nothing that it shows beyond this site's list may be stored."""
-        name = replace(self.name, columns=frozenset(map(str.lower, names)))
+        name = self.name.with_columns([each.lower() for each in names])
         return replace(self, name=name, detail=read_detail(self.spark, name), known_schema=None)._without_local_details()
 
     def _without_local_details(self) -> Self:

@@ -83,9 +83,9 @@ def storable_cause(error: BaseException, table: TableName | None = None) -> str:
     """
     text = error_text(error)
     if table and table.columns is not None:
-        logger.info("A statement on %s has failed: %s", table.shown, read_cause(error))
+        logger.warning("A statement on table %s has failed: %s.", table.shown, read_cause(error))
         name = match[1] if (match := _FIRST_CONDITION.search(text) or _EXCEPTION_CLASS.search(text)) else type(error).__name__
-        return fixed_cause(error) or f"{name} (only --verbose shows the message, because it may quote a local column)"
+        return fixed_cause(error) or f"{name} (the message may quote a local column, so only the output of that call has it)"
     may_quote_value = _QUOTES_ROW.search(text) or (_INVALID_VALUE.search(text) and not isinstance(error, AnalysisException))
     if not may_quote_value:
         return read_cause(error)
