@@ -212,7 +212,7 @@ def test_wider_list_replaces_no_local_values_unasked(hosts):
     # An edit of a column that then leaves the list is a row that only this site has.
     us["t"].sql(f"UPDATE $t SET extra = '{SECRET}' WHERE id = 0")
     declare(eu, us), eu.replicate()
-    assert_refused(us, "has not seen the changes of 1 row")
+    assert_refused(us, "lacks changes made here")
     us.decide(t="approve"), us.replicate()
     assert names(us) == ["id", "v", "note"] and us["t"].values("note") == notes
     declare(eu, us, columns=None), eu.replicate()

@@ -5,7 +5,7 @@ The source's rows and layout replace this table's. The *former state* is this ta
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from dataclasses import dataclass, replace
 
 from pyspark.sql import DataFrame
@@ -38,6 +38,7 @@ from pfspark.sync.table.life.observation import Observation
 from pfspark.sync.table.life.reseeding import follows_drop, has_lost_reseed, is_unedited_copy
 from pfspark.sync.table.planning.plan import is_created_by_sync
 from pfspark.sync.table.rows import columns
+from pfspark.sync.table.rows.checksums import sized_checksums
 from pfspark.sync.table.rows.row_identity import is_usable_key
 from pfspark.sync.table.rows.sizing import lazy
 from pfspark.sync.table.state.pass_state import State
@@ -196,36 +197,26 @@ def _held_entries(observed: Observation, decisions: Decisions, replacement: Repl
     if comparison and comparison.is_equal:
         return Relation.empty(struct(HELD)), ""
     if state and has_other_list:
-        if loss := _loss_with_other_list(observed, decisions, table, state):
+        former = state.table.table_schema
+        if entering := [each for each in table.schema.names if not columns.field_named(former, each)]:
+            loss = f"would discard the values of its own columns ({', '.join(entering)}), because they are not local now"
             return whole_table("the whole table"), f"its replacement with the table of {source}, which {loss}"
-        changed = Relation.empty(struct(HELD))
-    else:
-        lost, key = _lost_rows(observed, decisions, table)
-        path = observed.request.store.root_path
-        changed = decisions.evaluator.run(_as_held(lost, generation=held_id, path=path, name=table.identity(key).name))
+        # The records are of the former columns. Edited rows are not listed, because their hashes may cover columns now local.
+        if not _equals_records(observed, table := table.with_columns(former.names)):
+            return whole_table("the whole table"), f"its replacement with the table of {source}, which lacks changes made here"
+    changed = _lost_rows(observed, decisions, table, held_id)
     if changed.is_empty and has_lost_reseed(state, generation):
         return whole_table("the reseeded table"), f"its replacement with the later reseed of {source}"
     rows = counted(changed.estimated_rows, "row")
     return changed, f"its replacement with the table of {source}, which has not seen the changes of {rows} here"
 
 
-def _loss_with_other_list(observed: Observation, decisions: Decisions, table: TableView, state: State) -> str | None:
-    """Return a predicate that says what a table loses if one with another list of columns replaces it, or None if nothing.
-
-    The rows are compared with their records in the columns of the former `state`. They are only counted, because their hashes may
-    cover columns that are local now.
-    """
-    former = state.table.table_schema
-    if entering := [each for each in table.schema.names if not columns.field_named(former, each)]:
-        return f"would discard the values of its own columns ({', '.join(entering)}), because they are not local now"
-    lost, _ = _lost_rows(observed, decisions, table.with_columns(former.names))
-    [found] = decisions.evaluator.collect(_count_rows(lost)).to_pylist()
-    return f"has not seen the changes of {counted(found['rows'], 'row')} here" if found["rows"] else None
-
-
-@rule("rows bigint")
-def _count_rows(rows: DataFrame) -> DataFrame:
-    return rows.agg(F.count("*").alias("rows"))
+def _equals_records(observed: Observation, table: TableView) -> bool:
+    """Return whether a table has the rows of its former state, according to their checksums."""
+    evaluator, records = observed.lookup.evaluator, observed.records.of_state(observed.former_state)
+    recorded = evaluator.run(row_checks.written_rows(row_decisions.current_records(records.node)))
+    present, former = sized_checksums(evaluator, [table.hashes(), recorded.frame(table.spark)], table.estimated_rows)
+    return present == former
 
 
 def _replacing_store(observed: Observation) -> str:
@@ -248,10 +239,11 @@ def _is_merged_copy(observed: Observation) -> bool:
     )
 
 
-def _lost_rows(observed: Observation, decisions: Decisions, table: TableView) -> tuple[DataFrame, Sequence[str]]:
-    """Return the rows that the replacement would remove although the source has never seen their last change, and the key.
+def _lost_rows(observed: Observation, decisions: Decisions, table: TableView, held_id: str) -> Relation:
+    """Return one held entry for each row that the replacement would remove, although the source has never seen its last change.
 
-    The deletions of this site's users that it would undo count too. The rows are a lazy graph node.
+    The deletions of this site's users that it would undo count too. `held_id` is the ID of the generation, which starts the ID of
+    each entry.
     """
     evaluator, new_key = decisions.evaluator, decisions.subject.key
     state, generation, store = observed.former_state, observed.listing.generation, observed.request.store
@@ -269,7 +261,7 @@ def _lost_rows(observed: Observation, decisions: Decisions, table: TableView) ->
     lost = row_checks.lost_by_replacement(
         rows, records=records, seen=seen.node, written=written_rows(decisions), store=store.name
     )
-    return lost, key
+    return evaluator.run(_as_held(lost, generation=held_id, path=store.root_path, name=table.identity(key).name))
 
 
 def _seen_by_source(state: State | None, generation: Generation | None, store: str) -> Mapping[str, int]:
