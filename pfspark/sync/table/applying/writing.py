@@ -96,7 +96,9 @@ def write(
     if replacement:
         state = _state_of_replaced_table(state, replacement)
     keeps_rows = replacement.keeps_rows if replacement else observed.table is not None and not amount
-    table = observed.written_table if replacement and keeps_rows else _prepare_table(plan, has_writes=amount > 0)
+    table = replacement.table if replacement else observed.written_table
+    if not (replacement and keeps_rows):
+        table = _prepare_table(plan, table, has_writes=amount > 0)
     if table and observed.table:
         state = state.with_definition_of(table)
     # `shared` is set only in a large first copy, whose batches are stored instead of a record for each key.
@@ -189,12 +191,12 @@ def prepare_creation(plan: Plan) -> None:
         advise_column_mapping(request.name, plan.observed.listing.layout or Layout())
 
 
-def _prepare_table(plan: Plan, *, has_writes: bool) -> TableView | None:
+def _prepare_table(plan: Plan, table: TableView | None, *, has_writes: bool) -> TableView | None:
     """Give the table the properties, columns and types that the incoming rows need, and return it as it is then.
 
     Return None if it does not exist yet. Raise TableChangedError if a user has replaced it or changed its columns meanwhile.
     """
-    table, needs = plan.observed.written_table, plan.columns
+    needs = plan.columns
     writes_rows = has_writes or plan.observed.outdated_table is not None  # an outdated table is overwritten
     if table is None or not (plan.may_write and (needs.missing or (needs.preparations and writes_rows))):
         return table

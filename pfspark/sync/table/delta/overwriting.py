@@ -17,7 +17,8 @@ from pyspark.sql.types import StructField, StructType
 from pfspark.storage.delta.quoting import literal
 from pfspark.storage.failures import SPARK_ERRORS, is_process_failure, short_cause
 from pfspark.sync.table.delta import constraints, local_columns, schema_changes
-from pfspark.sync.table.delta.details import CHANGE_FEED
+from pfspark.sync.table.delta.details import CHANGE_FEED, is_path_in
+from pfspark.sync.table.delta.layout_changes import clustering_clause
 from pfspark.sync.table.delta.layouts import Layout
 from pfspark.sync.table.delta.table_writes import explaining_failures, latest_rows
 from pfspark.sync.table.delta.user_table import UserTable
@@ -74,6 +75,7 @@ def overwrite(table: UserTable, writes: Writes, *, current: Layout, wanted: Layo
             writer.options(**options, mergeSchema="true").overwrite(F.lit(True))
         else:
             _overwrite_schema(table, _with_layout(table, rows, writes.schema, wanted, local), wanted, options)
+            _restore_local_clustering(table, writes.schema, wanted)
 
 
 def _new_rows(table: UserTable, writes: Writes, local: dict[str, StructField]) -> DataFrame:
@@ -157,3 +159,13 @@ def _overwrite_schema(table: UserTable, rows: DataFrame, layout: Layout, options
     finally:
         if pauses_feed:
             schema_changes.alter(table, [schema_changes.set_statement(table, CHANGE_FEED, "true")], "has lost its change feed")
+
+
+def _restore_local_clustering(table: UserTable, schema: StructType, wanted: Layout) -> None:
+    """Cluster a table again after its schema was overwritten, if it was clustered by a local column. No layout shows that."""
+    local, former = StructType([*table.projection.local_fields.values()]), table.detail.clustering_columns
+    if wanted.partition_columns or not any(is_path_in(local, each) for each in former):
+        return
+    fields = StructType([*schema, *local])
+    layout = Layout(clustering_columns=tuple(each for each in former if is_path_in(fields, each)))
+    schema_changes.alter(table, [f"ALTER TABLE {table.name.sql} {clustering_clause(layout, fields)}"], "has lost its clustering")
