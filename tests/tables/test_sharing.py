@@ -1,7 +1,10 @@
 """The organization's file says which tables go to which site, and who may write them."""
 
+import json
 import logging
 import shutil
+import subprocess
+import sys
 
 import pytest
 
@@ -12,6 +15,7 @@ from pfspark.lake.syncs import Syncs
 from tests.support.failures import Snapshot
 from tests.support.lake_contents import in_any_file
 from tests.support.output_validation import assert_declared
+from tests.support.processes import ROOT, environment
 from tests.support.schemas import schemas, settle
 
 ROWS = "SELECT int(id), 'old' AS v FROM range(0, 3, 1, 1)"
@@ -39,6 +43,11 @@ def replicas(site, table):
     return {each["peer"] for each in rows}
 
 
+def erasure_limit(site):
+    [seconds] = site.lake._context.current().values("folder_properties", "value", property="erase_within")
+    return int(seconds)
+
+
 def shown(site):
     for each in (records := Syncs(site.lake).tables()):
         assert_declared(each)
@@ -61,7 +70,7 @@ def test_unlisted_site_gets_nothing_until_it_is_added_and_leaves_when_it_is_remo
     assert [each["site"] for each in eu.lake.wait_for_tables(at_most="0s")] == ["us"] and said(caplog, "Not waiting for site ap")
     assert (shown(eu)["t"]["key"], shown(eu)["t"]["sites"]) == (["id"], ["eu", "us"])
     eu.declare(tables={"t": {"sites": ["eu", "us", "ap"]}})
-    for each in eu, ap, eu, ap:
+    for each in (eu, ap) * 3:
         each.replicate()
     assert ap.contents() == eu.contents() and not ap.problems
     ap["t"].sql("INSERT INTO $t VALUES (2, 'last')")
@@ -69,7 +78,8 @@ def test_unlisted_site_gets_nothing_until_it_is_added_and_leaves_when_it_is_remo
     assert ap.replicate() == {"t": {"rows_sent": 1}}
     eu["t"].sql("INSERT INTO $t VALUES (3, 'later')")
     assert eu.replicate() == {"t": {"rows_sent": 1, "rows_written": 1}}
-    assert (ap.replicate(), ap.replicate(), ap.problems) == ({}, {}, {}) and replicas(ap, "t") == {"eu", "us"}
+    assert (ap.replicate(), ap.problems) == ({}, {}) and replicas(ap, "t") == {"eu", "us"} and not said(caplog, "dropped")
+    eu.replicate(), ap.replicate(), ap.replicate()
     assert said(caplog, "so it can be dropped here") == 1 and len(ap["t"].rows()) == 2
     assert shown(ap)["t"]["limits"] == ["local"] and not ap.failed_check()
     assert not in_any_file(ap.sites.path("ap"), {"later"})
@@ -122,8 +132,8 @@ def test_site_that_leaves_a_table_out_leaves_its_list_and_returns(three, capsys)
     assert replicas(eu, "t") == {"eu", "us"} and not has_secret(ap) and len(eu.lake.wait_for_tables(at_most="0s")) == 3
     with pytest.raises(NotArrivedError, match="Site ap excludes it"):
         eu.lake.wait_for_tables(sites="ap", at_most="0s")
-    assert cli.run(["why", "--store", "ap", "--folder", "/sales/t", "--lake", str(ap.sites.path("ap"))]) in (0, 1)
-    assert "replica list" in " ".join(capsys.readouterr().out.split())
+    assert cli.run(["why", "--store", "ap", "--folder", "/sales/t", "--lake", str(ap.sites.path("ap"))]) == 0
+    assert "is not on its replica list (eu, us)" in " ".join(capsys.readouterr().err.split())
     ap.replicate(tables="t")
     settle(eu, us, ap)
     assert ap.contents() == eu.contents() and not ap.problems
@@ -141,6 +151,8 @@ def test_removed_site_keeps_its_unsent_changes_until_it_is_listed_again(three, i
         assert ap.replicate(rounds=False) == {"t": {"rows_sent": 1}}
     eu.declare(tables={"t": {"sites": ["eu", "us"]}})
     settle(eu, us, ap)
+    shutil.move(ap.path, ap.path.with_name("unmounted")), ap.replicate(), shutil.move(ap.path.with_name("unmounted"), ap.path)
+    ap.replicate()
     assert "may have changes that no other site has" in ap.problems["t"] and len(eu["t"].rows()) == 3
     eu.declare(tables={"t": {"sites": ["eu", "us", "ap"]}})
     settle(eu, us, ap)
@@ -183,7 +195,7 @@ def test_options_only_narrow_the_file(hosts):
     eu["t"].create(ROWS)
     declare(hosts, writers=["eu"], erase_within="90d", tables={"t": {"key": "id"}})
     eu.replicate(), us.replicate()
-    assert us.status()["t"]["rows"] == 3 and "7776000" in str([*us.lake._context.current().records("folder_properties")])
+    assert us.status()["t"]["rows"] == 3 and erasure_limit(us) == 90 * 86400
     for options, message in ({"erase_within": False}, "can only shorten"), ({"keys": {"t": "v"}}, "another key"):
         with pytest.raises(RefusedError, match=message):
             eu.replicate(**options)
@@ -205,3 +217,81 @@ def test_restored_lake_gets_its_later_declaration_back(hosts):
     settle(eu, us)
     assert export_declaration(eu.lake._context)["schemas"] == {"sales": {"exclude": ["salaries"]}}
     assert not (has_secret(eu) or has_secret(us))
+
+
+@pytest.mark.exhaustive
+def test_table_keeps_its_limits_under_another_folder_or_name_and_beside_a_declared_key(hosts):
+    eu, us = hosts
+    eu["t"].create(ROWS), eu["salaries"].create(SECRETS), eu["private"].create(SECRETS)
+    declare(hosts, tables={"salaries": {"sites": ["eu"]}, "private": {"key": "id"}})
+    eu.replicate(exclude="private"), eu.replicate()
+    with pytest.raises(RefusedError, match="under which it has been replicated"):
+        eu.replicate(folder="/emea")
+    shutil.move(eu.path, renamed := eu.path.with_name("turnover"))
+    with pytest.raises(RefusedError, match="under which it has been replicated"):
+        eu.lake.replicate(renamed)
+    shutil.move(renamed, eu.path)
+    eu.rebuild("salaries", SECRETS), eu.replicate()
+    shutil.move(eu.path / "salaries", eu.path / "pay")
+    eu.replicate(), us.replicate()
+    assert us.contents().keys() == {"t"} and not has_secret(us)
+
+
+@pytest.mark.exhaustive
+def test_site_that_is_no_writer_settles_nothing_and_reports_its_own_table_and_another_key(hosts, mend):
+    eu, us = hosts
+    eu["t"].create(ROWS)
+    settle(eu, us)
+    declare(hosts, writers=["eu"], tables={"t": {"key": "id"}})
+    us["own"].create(ROWS)
+    eu.replicate(), us.replicate()
+    assert "lets only site eu write it" in us.problems["own"] and "it is replicated with no key" in us.problems["t"]
+    with pytest.raises(RefusedError, match="is not a writer of table"):
+        us.lake.settle_conflicts("t", keep="loser")
+    mend(eu, "t", "it is replicated with no key")
+    us.replicate(exclude="own"), eu.replicate()
+    assert (eu.problems, us.problems, shown(us)["t"]["key"]) == ({}, {}, ["id"])
+
+
+@pytest.mark.exhaustive
+def test_shortest_declared_erasure_limit_holds(hosts):
+    eu, us = hosts
+    eu["t"].create(ROWS)
+    eu.declare(erase_within="70d"), us.declare(erase_within="off")
+    settle(eu, us)
+    assert [erasure_limit(each) for each in hosts] == [70 * 86400] * 2
+
+
+EARLIER_SITE = """
+import json, sys
+from pfspark import Lake
+from pfspark.errors import PfsparkError
+from pfspark.spark.session import open_session
+lake, schema, file = json.loads(sys.argv[1])
+with Lake.open(lake, open_session()) as opened:
+    try:
+        opened.apply(file)
+    except PfsparkError as error:
+        print(json.dumps(str(error)))
+    print(json.dumps({name: each["problem"] for name, each in opened.replicate(schema).items()}))
+"""
+
+
+@pytest.mark.exhaustive
+def test_earlier_release_refuses_the_file_and_a_column_list_and_gets_no_unlisted_table(hosts, tmp_path):
+    eu, us = hosts
+    eu["t"].create(ROWS), eu["listed"].create("SELECT 1 AS id, 'a' AS v, 'secret-salary' AS salary")
+    tables = {"listed": {"key": "id", "columns": ["id", "v"]}, "salaries": {"sites": ["eu"]}}
+    eu.declare(tables=tables), eu.replicate()
+    us.lake.close(), us.sites.lakes.pop("us"), (source := tmp_path / "earlier").mkdir()
+    archive = subprocess.run(["git", "archive", "89cfa5dc", "pfspark", "conf"], cwd=ROOT, capture_output=True, check=True)
+    subprocess.run(["tar", "-x"], input=archive.stdout, cwd=source, check=True)
+    arguments = [us.sites.path("us"), us.path, {**us.sites.declared, "schemas": {"sales": {"tables": tables}}}]
+    command = [sys.executable, "-P", "-c", EARLIER_SITE, json.dumps(arguments, default=str)]
+    done = subprocess.run(command, env=environment(PYTHONPATH=str(source)), cwd=source, capture_output=True, text=True)
+    assert done.returncode == 0, done.stderr[-3000:]
+    refusal, problems = map(json.loads, done.stdout.splitlines()[-2:])
+    assert "Unknown key 'schemas'" in refusal and problems["t"] is None and "Upgrade" in problems["listed"]
+    eu["salaries"].create(SECRETS)
+    assert eu.replicate() == {} and "runs an older release" in eu.problems["salaries"]
+    assert us.contents().keys() == {"t"} and not (has_secret(eu) or has_secret(us))
