@@ -1,6 +1,7 @@
 """The columns that a site's file does not list stay out of every lake, and keep their values."""
 
 import json
+from datetime import timedelta
 
 import pytest
 from delta.tables import DeltaTable, IdentityGenerator
@@ -9,6 +10,7 @@ from pyspark.sql.types import StructType
 from pfspark.model.constants import ROW_BATCH
 from pfspark.query.syncs import sync_health
 from pfspark.sync.table.delta.details import replicated_properties
+from tests.support.clocks import clock_ahead
 from tests.support.failures import Snapshot, rejoin
 from tests.support.lake_contents import in_any_file, in_bodies
 from tests.support.schemas import settle
@@ -25,7 +27,7 @@ PROPERTIES = "TBLPROPERTIES (delta.enableChangeDataFeed = true, delta.feature.al
 def declare(*sites, columns=("id", "v"), key="id", **settings):
     table = {"columns": columns and [*columns], "key": key, **settings}
     for each in sites:
-        each.declare(tables={"t": {name: value for name, value in table.items() if value is not None}})
+        each.declare(tables={"t": {name: value for name, value in table.items() if value is not None}}, prune=True)
 
 
 def create_source(site, rows=4):
@@ -171,9 +173,6 @@ def test_local_columns_through_the_life_of_a_table(hosts, size):
     declare(eu, us)
     check(columns=("id", "v"))
     assert names(us) == ["id", "v", "note"] and eu["t"].values("extra")[0] == "leaving 0"
-    for each in hosts:
-        each.lake.maintain()
-        assert not in_bodies(each.sites.path(each.host), ["leaving"])
 
 
 @pytest.mark.exhaustive
@@ -198,6 +197,12 @@ def test_new_list_is_a_rebuild_whichever_site_applies_it_first(hosts, first):
     assert us["t"].rows() == [(each, "listed", SECRET) for each in range(3)] and names(us) == ["id", "v", "own_us"]
     assert {*eu["t"].values("extra").values()} == {SECRET}
     assert_private(eu, us)
+    assert all(in_bodies(each.sites.path(each.host), ["leaving"]) for each in hosts)
+    for day in range(20, 80, 20):  # the days pass only for pfspark, so the files of earlier versions stay
+        with clock_ahead(timedelta(days=day)):
+            for each in hosts:
+                each.replicate(), each.lake.maintain()
+    assert not any(in_bodies(each.sites.path(each.host), ["leaving"]) for each in hosts)
 
 
 @pytest.mark.exhaustive
