@@ -133,7 +133,7 @@ def read_files(table: UserTable, files: Sequence[DataFile], in_files: StructType
     `version`, and its `row_index`. That costs several times as much as reading the rows. The rows of a partitioned table have
     these columns even without `locates`: only the log has their partition values, so each row must be joined with its file.
     """
-    partitioned = {each.lower() for each in table.detail.partition_columns}
+    partitioned = {each.lower() for each in table.detail.partition_columns if each not in table.detail.local_columns}
     stored = StructType(
         [each for name, each in zip(table.schema.names, in_files, strict=True) if name.lower() not in partitioned]
     )

@@ -1,22 +1,24 @@
 """Replace all rows and columns of a user's table in one commit. Its name, its history, its properties and its grants stay.
 
 `current` and `present` are the table's layout and columns now, and `wanted` and `schema` those that it should get. The columns of
-the new rows have their `value_names`.
+the new rows have their `value_names`. Local columns stay, with their values.
 """
 
 from __future__ import annotations
 
 import logging
 from collections.abc import Mapping
+from dataclasses import replace
 
 from pyspark.sql import DataFrame
 from pyspark.sql import functions as F
-from pyspark.sql.types import StructType
+from pyspark.sql.types import StructField, StructType
 
 from pfspark.storage.delta.quoting import literal
 from pfspark.storage.failures import SPARK_ERRORS, is_process_failure, short_cause
-from pfspark.sync.table.delta import constraints, schema_changes
-from pfspark.sync.table.delta.details import CHANGE_FEED
+from pfspark.sync.table.delta import constraints, local_columns, schema_changes
+from pfspark.sync.table.delta.details import CHANGE_FEED, is_path_in
+from pfspark.sync.table.delta.layout_changes import clustering_clause
 from pfspark.sync.table.delta.layouts import Layout
 from pfspark.sync.table.delta.table_writes import explaining_failures, latest_rows
 from pfspark.sync.table.delta.user_table import UserTable
@@ -52,22 +54,37 @@ def overwrite(table: UserTable, writes: Writes, *, current: Layout, wanted: Layo
         TableChangedError: If a row or the columns have changed.
         RefusedError: If the table refuses a row.
     """
-    rows = writes.in_key_order().rows.select(*columns.value_names(writes.schema))
+    keeps_shape = has_shape(current, table.schema, wanted, writes.schema)
+    keeps_schema = keeps_shape or _gains_by_merging(table, current, wanted, writes.schema)
+    local = local_columns.carried_fields(table, keeps_schema=keeps_schema)
+    rows = _new_rows(table, writes, local)
     if expected:
         rows = rows.unionByName(_failing_unless(table, expected, writes.marker), allowMissingColumns=True)
     # The session's default may be dynamic, which would keep the partitions that the new rows lack.
     options = {"userMetadata": writes.marker, "maxRecordsPerFile": str(ROWS_PER_FILE), "partitionOverwriteMode": "static"}
-    keeps_shape = has_shape(current, table.schema, wanted, writes.schema)
-    if keeps_schema := keeps_shape or _gains_by_merging(current, table.schema, wanted, writes.schema):
+    if keeps_schema:
         constraints.require_no_hidden_nulls(table, writes.new_rows, writes.schema, writes.key)
+    else:
+        schema_changes.alter(table, local_columns.not_null_stand_ins(table), "cannot keep NOT NULL on its local columns")
     with explaining_failures(table, writes):
         if keeps_shape:
-            rows.toDF(*writes.schema.names).writeTo(table.name.sql).options(**options).overwrite(F.lit(True))
+            rows = rows.toDF(*writes.schema.names, *(each.name for each in local.values()))
+            rows.writeTo(table.name.sql).options(**options).overwrite(F.lit(True))
         elif keeps_schema:
-            writer = _with_layout(rows, writes.schema, wanted).writeTo(table.name.sql)
+            writer = _with_layout(table, rows, writes.schema, wanted, local).writeTo(table.name.sql)
             writer.options(**options, mergeSchema="true").overwrite(F.lit(True))
         else:
-            _overwrite_schema(table, _with_layout(rows, writes.schema, wanted), wanted, options)
+            _overwrite_schema(table, _with_layout(table, rows, writes.schema, wanted, local), wanted, options)
+            _restore_local_clustering(table, writes.schema, wanted)
+
+
+def _new_rows(table: UserTable, writes: Writes, local: dict[str, StructField]) -> DataFrame:
+    """Return the values of the rows to write, in the order of their keys, followed by those of the `local` columns."""
+    if table.name.columns is not None:
+        present = latest_rows(table, has_local_values=True)  # this also raises if a user has just added a local column
+        if local:
+            writes = replace(writes, rows=local_columns.with_local_values(table, writes, present, local))
+    return writes.in_key_order().rows.select(*columns.value_names(writes.schema), *local)
 
 
 def _failing_unless(table: UserTable, expected: Checksum, message: str) -> DataFrame:
@@ -87,23 +104,34 @@ def _keeps_files_and_expressions(current: Layout, wanted: Layout) -> bool:
     return keeps_expressions and current.partition_columns == wanted.partition_columns
 
 
-def _gains_by_merging(current: Layout, present: StructType, wanted: Layout, schema: StructType) -> bool:
+def _gains_by_merging(table: UserTable, current: Layout, wanted: Layout, schema: StructType) -> bool:
     """Return whether the overwrite should use `mergeSchema` instead of `overwriteSchema`.
 
     Overwriting the schema would remove NOT NULL and generated columns for good. Merging keeps them, but works only if columns are
     merely added or moved, and the partitioning and the expressions stay.
     """
-    has_much_to_lose = any(each.is_required or each.generated for each in current.columns.values())
-    only_adds = all(each in schema.fields for each in present) and current.void_columns.keys() <= wanted.void_columns.keys()
+    has_restrictions = any(each.is_required or each.generated for each in current.columns.values())
+    has_much_to_lose = has_restrictions or bool(table.detail.local_columns)  # a layout does not show what these have
+    only_adds = all(each in schema.fields for each in table.schema) and current.void_columns.keys() <= wanted.void_columns.keys()
     return has_much_to_lose and only_adds and _keeps_files_and_expressions(current, wanted)
 
 
-def _with_layout(rows: DataFrame, schema: StructType, layout: Layout) -> DataFrame:
-    """Rename the columns `c0`, `c1`, ... to their names in `schema`, and add the layout's comments and VOID columns."""
+def _with_layout(
+    table: UserTable, rows: DataFrame, schema: StructType, layout: Layout, local: Mapping[str, StructField]
+) -> DataFrame:
+    """Rename the columns `c0`, `c1`, ... to their names in `schema`, and add the layout's comments and VOID columns.
+
+    The `local` columns keep their positions among those of the table that stay.
+    """
     values = dict(zip(schema.names, map(F.col, columns.value_names(schema)), strict=True))
     comments = {name: {"comment": each.comment} for name, each in layout.columns.items() if each.comment}
     names = layout.column_names(schema)
-    return rows.select(*(values.get(name, F.lit(None)).alias(name, metadata=comments.get(name.lower(), {})) for name in names))
+    selected = [values.get(name, F.lit(None)).alias(name, metadata=comments.get(name.lower(), {})) for name in names]
+    staying = {each.lower() for each in (*names, *(field.name for field in local.values()))}
+    for alias, field in local.items():
+        position = [each for each in table.projection.all_fields.names if each.lower() in staying].index(field.name)
+        selected.insert(position, local_columns.named(alias, field))
+    return rows.select(*selected)
 
 
 def _overwrite_schema(table: UserTable, rows: DataFrame, layout: Layout, options: Mapping[str, str]) -> None:
@@ -111,7 +139,8 @@ def _overwrite_schema(table: UserTable, rows: DataFrame, layout: Layout, options
 
     An error is ignored if the history shows that the commit, identified by its `userMetadata`, was made nevertheless.
     """
-    writer = rows.write.format("delta").mode("overwrite").partitionBy(*layout.partition_columns)
+    local_partitions = (each for each in table.detail.partition_columns if each in table.detail.local_columns)
+    writer = rows.write.format("delta").mode("overwrite").partitionBy(*layout.partition_columns, *local_partitions)
     writer = writer.options(**options, overwriteSchema="true")
     # Delta refuses to drop a mapped column and to write rows in one commit while the table has a change feed.
     pauses_feed = table.has_column_mapping and table.has_feed
@@ -130,3 +159,13 @@ def _overwrite_schema(table: UserTable, rows: DataFrame, layout: Layout, options
     finally:
         if pauses_feed:
             schema_changes.alter(table, [schema_changes.set_statement(table, CHANGE_FEED, "true")], "has lost its change feed")
+
+
+def _restore_local_clustering(table: UserTable, schema: StructType, wanted: Layout) -> None:
+    """Cluster a table again after its schema was overwritten, if it was clustered by a local column. No layout shows that."""
+    local, former = StructType([*table.projection.local_fields.values()]), table.detail.clustering_columns
+    if wanted.partition_columns or not any(is_path_in(local, each) for each in former):
+        return
+    fields = StructType([*schema, *local])
+    layout = Layout(clustering_columns=tuple(each for each in former if is_path_in(fields, each)))
+    schema_changes.alter(table, [f"ALTER TABLE {table.name.sql} {clustering_clause(layout, fields)}"], "has lost its clustering")
