@@ -283,6 +283,7 @@ def test_earlier_release_refuses_the_file_and_a_column_list_and_gets_no_unlisted
     eu["t"].create(ROWS), eu["listed"].create("SELECT 1 AS id, 'a' AS v, 'secret-salary' AS salary")
     tables = {"listed": {"key": "id", "columns": ["id", "v"]}, "salaries": {"sites": ["eu"]}}
     eu.declare(tables=tables), eu.replicate()
+    assert shown(eu)["listed"]["local_columns"] == ["salary"]
     us.lake.close(), us.sites.lakes.pop("us"), (source := tmp_path / "earlier").mkdir()
     archive = subprocess.run(["git", "archive", "89cfa5dc", "pfspark", "conf"], cwd=ROOT, capture_output=True, check=True)
     subprocess.run(["tar", "-x"], input=archive.stdout, cwd=source, check=True)

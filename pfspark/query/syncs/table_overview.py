@@ -41,7 +41,7 @@ def records(snapshot: Snapshot, state: ReplicationState, org: str) -> list[JsonR
         status, own = statuses[health.id], unpassed.pop((health.parent or "", _last_part(plain_name(health.target))), [])
         of_schema = [each for each in statuses.get(health.parent, {}).get("problems", ()) if each["problem"] in _STOPPING]
         name = name_of(health) if names[name_of(health)] == 1 else plain_name(health.target)
-        facts = {each: status.get(each) for each in _FACTS} | {"key": health.table.key}
+        facts = {each: status.get(each) for each in _FACTS} | health.table.model_dump(include={"key", "local_columns"})
         facts["limits"] = grant_of(health, by_id.get(health.parent or "")).options
         facts |= _declared(by_id.get(health.parent or ""), _last_part(plain_name(health.target)))
         found.append(_record(health, name, [*own, *status["problems"], *of_schema]) | facts)
