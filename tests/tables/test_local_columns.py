@@ -375,11 +375,11 @@ def test_mapped_and_clustered_copy_keeps_its_local_columns_when_the_list_changes
     create_source(eu)
     eu.replicate(), us.replicate()
     us["t"].sql(f"UPDATE $t SET `my note` = '{SECRET}' || id, tags = map('{SECRET}', id)")
-    local = us["t"].rows("id", "`my note`", "tags")
+    local, [clustering] = us["t"].rows("id", "`my note`", "tags"), us["t"].detail().clusteringColumns
     for columns in ("id", "v"), ("id", "v", "extra"):
         declare(eu, us, columns=columns), eu.replicate(), us.replicate()
         assert us.problems == {} and {*names(us)} == {*columns, "my note", "tags"}
-        assert us["t"].rows("id", "`my note`", "tags") == local and us["t"].detail().clusteringColumns == ["my note"]
+        assert us["t"].rows("id", "`my note`", "tags") == local and us["t"].detail().clusteringColumns == [clustering]
         with pytest.raises(Exception, match="EXCEED"):
             us["t"].sql("UPDATE $t SET `my note` = repeat('x', 13)")
     assert_private(eu, us)

@@ -163,7 +163,8 @@ def _overwrite_schema(table: UserTable, rows: DataFrame, layout: Layout, options
 
 def _restore_local_clustering(table: UserTable, schema: StructType, wanted: Layout) -> None:
     """Cluster a table again after its schema was overwritten, if it was clustered by a local column. No layout shows that."""
-    local, former = StructType([*table.projection.local_fields.values()]), table.detail.clustering_columns
+    local = StructType([*table.projection.local_fields.values()])
+    former = [each.replace("`", "") for each in table.detail.clustering_columns]  # Delta quotes some names
     if wanted.partition_columns or not any(is_path_in(local, each) for each in former):
         return
     fields = StructType([*schema, *local])
