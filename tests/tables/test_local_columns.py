@@ -383,3 +383,46 @@ def test_mapped_and_clustered_copy_keeps_its_local_columns_when_the_list_changes
         with pytest.raises(Exception, match="EXCEED"):
             us["t"].sql("UPDATE $t SET `my note` = repeat('x', 13)")
     assert_private(eu, us)
+
+
+@pytest.mark.exhaustive
+def test_copy_or_new_name_of_a_listed_table_is_not_sent_whole(hosts):
+    eu, us = hosts
+    declare(eu, us)
+    rows = f"SELECT 1 AS id, 'listed' AS v, '{SECRET}' AS tax"
+    eu["t"].create(rows), eu["archive"].create("SELECT 1 AS id")
+    eu.replicate()
+    eu["backup"].create(rows), eu.drop("archive"), eu["t"].path.rename(eu["archive"].path), eu["t"].create(rows)
+    eu.replicate(tables="t"), eu.replicate(), us.replicate()
+    assert "may be a copy of t" in eu.problems["backup"] and "is the former table t" in eu.problems["archive"]
+    assert_private(eu, us)
+
+
+@pytest.mark.exhaustive
+def test_update_without_a_key_discards_no_local_value_unasked(hosts, mend):
+    eu, us = hosts
+    declare(eu, us, columns=("v",), key=False, writers=["eu"])
+    eu["t"].create("SELECT string(id) AS v FROM range(2)"), eu.replicate(), us.replicate()
+    us["t"].sql("ALTER TABLE $t ADD COLUMN note STRING", "UPDATE $t SET note = 'kept'"), us.replicate()
+    eu["t"].sql("UPDATE $t SET v = 'new' WHERE v = '0'"), eu.replicate()
+    assert_refused(us, "cannot keep the values")
+    mend(us, "t", "cannot keep the values", "--refill")
+    assert us["t"].rows() == [("1", "kept"), ("new", None)]
+
+
+@pytest.mark.exhaustive
+def test_new_list_keeps_a_column_that_was_never_sent_and_follows_the_switched_writer(hosts, mend):
+    eu, us = hosts
+    declare(eu, us, columns=None, writers=["eu"])
+    eu["t"].create("SELECT int(id), 'listed' AS v, 'leaving' AS extra FROM range(2)"), eu.replicate(), us.replicate()
+    notes = add_notes(us)
+    us.replicate()
+    declare(eu, us, columns=("id", "v", "extra"), writers=["eu"])
+    eu.replicate(), us.replicate(tables="t", refill=True)
+    assert us["t"].values("note") == notes
+    declare(eu, us, writers=["us"])
+    assert_refused(eu, "When a writer has sent the table")
+    us.replicate(), mend(us, "t", "A new list is a rebuild", "--reseed")
+    assert_agree(us, eu)
+    assert us["t"].values("note") == notes and eu["t"].values("extra") == dict.fromkeys(notes, "leaving")
+    assert_private(eu, us)

@@ -187,7 +187,7 @@ class Call(BaseModel, frozen=True):
         problems: The problems of the tables that have no health of their own, by the name of the table.
         exclude: The patterns that the last call without `--table` has excluded, or None if an earlier release has made it.
         local: The tables that the `CallLimits` or the files keep from replicating.
-        local_ids: The Delta IDs of the tables that are excluded by name, or that the file keeps from some site.
+        guarded_ids: The recent Delta IDs of each table that is excluded by name, or has its own sites or columns.
         unlisted: The tables that the file of some site keeps from this one, whether or not it has them.
         included: The patterns that calls with `--table` have replicated all the same, each with the time of a recent one.
     """
@@ -202,7 +202,7 @@ class Call(BaseModel, frozen=True):
     problems: dict[str, str] = {}
     exclude: list[str] | None = None
     local: list[str] = []
-    local_ids: dict[str, str] = {}
+    guarded_ids: dict[str, list[str]] = {}
     unlisted: list[str] = []
     included: dict[str, datetime] = {}
 

@@ -29,7 +29,7 @@ from pfspark.sync.replicate import claims, discovery, stored_limits
 from pfspark.sync.replicate.call_result import CallResult
 from pfspark.sync.replicate.catch_up import UNKNOWN_TABLES, CatchUp
 from pfspark.sync.replicate.declarations import obey_files
-from pfspark.sync.replicate.disguised_tables import delta_ids, is_guarded
+from pfspark.sync.replicate.disguised_tables import delta_ids, is_guarded, with_ids
 from pfspark.sync.replicate.exclusions import after_limited_call, after_whole_call
 from pfspark.sync.replicate.matching import find_members
 from pfspark.sync.replicate.member import GROUP, THREADS, Member, Outcome, Shared, make_pass, observe_all, verify_table
@@ -245,9 +245,8 @@ def _give_sign_of_life(
     is_same = is_recent and problems == last.problems and sweeps == recorder.health.sweeps
     is_same &= last.model_copy(update=exclusions) == last
     is_same &= (call.local, call.unlisted, call.noted) == (last.local, last.unlisted, last.noted)
-    # The ID of a table that is gone is kept, because it may have been moved out of the schema for a while.
-    ids = last.local_ids | {name: id for name, id in result.table_ids.items() if is_guarded(request, name)}
-    if not (is_same := is_same and ids == last.local_ids):
+    ids = with_ids(last.guarded_ids, {name: id for name, id in result.table_ids.items() if is_guarded(request, name)})
+    if not (is_same := is_same and ids == last.guarded_ids):
         local = {name.lower(): name for name in listed if name.lower() in call.local and is_guarded(request, name.lower())}
-        call = call.model_copy(update={"local_ids": ids | delta_ids(request, local)})
+        call = call.model_copy(update={"guarded_ids": with_ids(ids, delta_ids(request, local))})
     recorder.record_pass(len(problems), problems, call=last if is_same else call, sweeps=sweeps, awaited=awaited)

@@ -15,7 +15,7 @@ from pfspark.query.syncs.sync_health import Call
 from pfspark.sync.replicate import discovery
 from pfspark.sync.replicate.call_result import CallResult
 from pfspark.sync.replicate.catch_up import CatchUp
-from pfspark.sync.replicate.disguised_tables import is_guarded, misspelled_exclusions
+from pfspark.sync.replicate.disguised_tables import copied_table, former_names, is_guarded, misspelled_exclusions
 from pfspark.sync.replicate.member import Member, Shared
 from pfspark.sync.replicate.missing_schema import may_have_existed
 from pfspark.sync.replicate.permissions import describe_writers
@@ -63,8 +63,8 @@ def find_members(
     permissions = {name: request.permissions.of(name) for name in local if name not in folders}
     without_folder = [name for name, each in permissions.items() if each.options.sends or not each.is_writer]
     without_folder = _without_misspelled(request, without_folder, names, last, result)
-    guarded_ids = {id: name for name, id in last.local_ids.items() if is_guarded(request, name)} if last else {}
-    row_counts = pool.map(lambda name: _examine(request, local[name], guarded_ids, result), without_folder)
+    guarded_ids = former_names(request, last)
+    row_counts = pool.map(lambda name: _examine(request, shared, local[name], guarded_ids, result), without_folder)
     new = {name: rows for name, rows in zip(without_folder, row_counts, strict=True) if rows is not None}
     for name in [name for name in new if not permissions[name].is_writer]:
         del new[name]
@@ -75,7 +75,7 @@ def find_members(
         folders, result.has_edits = _selected(request, site.read_folders().by_table), True
     # A directory that was dropped keeps the letter case under which it has records.
     earlier = {name.lower(): name for name in (schema.name_in(each.target) for each in shared.of_tables)}
-    return [*_members(request, folders, earlier | local, result)]
+    return [*_members(request, folders, earlier | local, guarded_ids, result)]
 
 
 def _selected(request: SchemaRequest, folders: Mapping[str, TableFolder]) -> dict[str, TableFolder]:
@@ -186,7 +186,7 @@ def _without_misspelled(
     return [name for name in new if name not in (*misspelled, *in_file)]
 
 
-def _examine(request: SchemaRequest, name: str, guarded: Mapping[str, str], result: CallResult) -> int | None:
+def _examine(request: SchemaRequest, shared: Shared, name: str, guarded: Mapping[str, str], result: CallResult) -> int | None:
     """Check whether a name in the schema that has no folder yet is a Delta table that can be replicated.
 
     If so, return its row count in a dry run, and 0 otherwise. If not, or if it cannot be read, note the reason in `result` and
@@ -204,6 +204,10 @@ def _examine(request: SchemaRequest, name: str, guarded: Mapping[str, str], resu
                     kind = "restricted" if request.permissions.limits.covers(former) else "excluded"
                     result.ignored[name] = f"It is the {kind} table {former}. To start it, name it with --table."
                     result.declined.append(name.lower())
+                elif not request.permissions.names_exactly(name.lower()) and (
+                    original := copied_table(request, shared.of_tables, table)
+                ):
+                    result.add_problem(name.lower(), _copy_problem(request, name, original))
                 else:
                     return table.count_rows() if request.options.dry_run else 0
             except NotDeltaError as error:
@@ -213,13 +217,23 @@ def _examine(request: SchemaRequest, name: str, guarded: Mapping[str, str], resu
     return None
 
 
+def _copy_problem(request: SchemaRequest, name: str, original: str) -> str:
+    send, exclude = request.commands_for(name.lower()).repeat(), request.commands.repeat("--exclude", glob.escape(name.lower()))
+    cause = f"it was not sent, because it may be a copy of {original}, and has the columns that must stay at this site"
+    return request.problem(name, cause, f"Declare its columns too. To send it whole, {send}. To exclude it, {exclude}")
+
+
 def _members(
-    request: SchemaRequest, folders: Mapping[str, TableFolder], local: Mapping[str, str], result: CallResult
-) -> Iterator[Member]:
+    request: SchemaRequest, folders: Mapping[str, TableFolder], local: Mapping[str, str], guarded: Mapping[str, str],
+    result: CallResult,
+) -> Iterator[Member]:  # fmt: skip
     """Yield a `Member` for each folder of which this site has a replica, unless its table already has a result.
 
-    A table whose name is reserved here is reported as a problem instead. `local` maps lower-case names to their spelling here.
+    A table whose name is reserved here is reported as a problem instead. `local` maps lower-case names to their spelling here,
+    and `guarded` Delta IDs to the names under which they are guarded.
     """
+    # An excluded table may take a replicated one's name, which is how people swap in a table that they have staged.
+    restricted = {id: name for id, name in guarded.items() if request.permissions.limits.covers(name)}
     for name, each in sorted(folders.items()):
         if name in result.by_table or each.folder is None:
             continue
@@ -240,4 +254,13 @@ def _members(
             is_full=request.options.verify, is_policy_exempt=request.is_policy_exempt, is_keyless=permission.is_keyless,
             inherits_access=True, is_writer=permission.is_writer, has_one_writer=permission.spec.has_one_writer,
         )  # fmt: skip
-        yield Member(name, of_table, each.folder, each.creator, each.superseded_of(request.site.name), permission.spec.key)
+        is_meant = request.choices.names_exactly(name) or is_guarded(request, name)
+        yield Member(
+            name,
+            of_table,
+            each.folder,
+            each.creator,
+            each.superseded_of(request.site.name),
+            permission.spec.key,
+            {} if is_meant else restricted,
+        )

@@ -71,6 +71,7 @@ class Member:
         creator: The store that has created the folder.
         superseded: The IDs of the folders that this store has created for it although another store had created one.
         declared_key: The key that the site's file gives it, if any.
+        restricted_ids: The Delta IDs of the tables that must not take its name, each with the name under which it is limited.
         observed: What `observe_all` has read of the table and its folder, or None if the pass must read them itself.
     """
 
@@ -80,6 +81,7 @@ class Member:
     creator: str
     superseded: Sequence[str]
     declared_key: tuple[str, ...] | None
+    restricted_ids: Mapping[str, str]
     observed: Observation | None = None
 
     @property
@@ -239,7 +241,9 @@ def make_pass(member: Member, shared: Shared) -> Outcome:
                 if is_first and member.observed
                 else observe(attempt, request.store.current())
             )
-            if member.creator != request.store.name and _must_wait_for_first_rows(observed):
+            if notice := _renamed_from_restricted(member, observed):
+                log.report(notice)
+            elif member.creator != request.store.name and _must_wait_for_first_rows(observed):
                 log.report(_waiting_for_first_rows(member))
             else:
                 run_pass(attempt, Supervisor(log, renew, holds, shared.clock_warnings), observed)
@@ -322,6 +326,17 @@ def _waiting_for_first_rows(member: Member) -> Notice:
         "Keep replicating there. Starting without them can bring deleted rows back, and doubles the equal rows of a table "
         f"without a key. If site {member.creator} will send none, {member.request.commands.repeat('--no-wait')}",
     )
+
+
+def _renamed_from_restricted(member: Member, observed: Observation) -> Notice | None:
+    """Return a notice if a table that has its own sites or columns has just taken the name of one that has not."""
+    table, state = observed.table, observed.state
+    if not (table and (former := member.restricted_ids.get(table.detail.id))) or (
+        state and state.table.table_id == table.detail.id
+    ):
+        return None
+    cause = f"it was not sent, because it is the former table {former}, whose sites or columns the file limits"
+    return Notice(cause, f"Declare the same for its new name. To send it whole, {member.request.commands.repeat()}")
 
 
 def _other_key(member: Member, facts: TableFacts | None) -> Iterator[Notice]:

@@ -35,6 +35,10 @@ class Choices:
         """Return whether these options cover a table."""
         return (not self.tables or matches_any(name, self.tables)) and not matches_any(name, self.exclude)
 
+    def names_exactly(self, name: str) -> bool:
+        """Return whether `--table` has this table's exact name."""
+        return name in map(_exact_name, self.tables)
+
     def instead_of(self, usual: Grant) -> Grant:
         """Return the `usual` grant, overridden by each option that is given. `max_delete` is capped at its default."""
         return Grant(
@@ -108,7 +112,7 @@ class Permissions:
 
     def names_exactly(self, name: str) -> bool:
         """Return whether `--table` or the file has this table's exact name, and not only a wildcard that matches it."""
-        return name in map(_exact_name, self.choices.tables) or name in self.limits.spec.tables
+        return self.choices.names_exactly(name) or name in self.limits.spec.tables
 
     def without(self, names: Collection[str]) -> Permissions:
         """Return these permissions with some tables excluded from later calls. The tables must never have replicated."""

@@ -19,6 +19,7 @@ from pfspark.sync.table.comparing.decisions import Decisions, compare_rows
 from pfspark.sync.table.comparing.deletion_limit import Limit, limit_deletions, require_valid_keys
 from pfspark.sync.table.comparing.doubled_rows import review_updates
 from pfspark.sync.table.comparing.first_pass import review_first_pass
+from pfspark.sync.table.comparing.local_values import require_kept_local_values
 from pfspark.sync.table.comparing.lost_rows import find_damage
 from pfspark.sync.table.comparing.oversized_rows import leave_out_oversized_rows
 from pfspark.sync.table.comparing.replacement import Replacement, plan_replacement, review_replacement
@@ -115,6 +116,7 @@ def _for_decisions(plan: Plan, decisions: Decisions, holds: Holds) -> Task:
     decisions, composed = compose_rows(leave_out_changes(decisions, only_appends=plan.only_appends))
     # There is an `outdated_table` if the whole table is to be overwritten with the replicated rows.
     replacement = plan_replacement(observed, decisions) if observed.outdated_table else None
+    require_kept_local_values(plan, decisions, replacement)
     if review := _review(plan, decisions, replacement, holds):
         return partial(tasks.stop_write, plan, review)
     if not (replacement and replacement.keeps_rows):

@@ -14,6 +14,7 @@ from pfspark.sync.table.comparing.deletion_limit import Held
 from pfspark.sync.table.life.observation import Observation, Rebuild
 from pfspark.sync.table.notices import Notice
 from pfspark.sync.table.planning.plan import Plan
+from pfspark.sync.table.rows import columns
 from pfspark.sync.table.rows.checksums import Checksum
 from pfspark.sync.table.state.parts import FolderPosition, LayoutProgress, PassSummary, TablePosition, Tally, UnsentRebuild
 from pfspark.sync.table.state.pass_state import State, next_step
@@ -53,12 +54,22 @@ def _table_position(plan: Plan, decisions: Decisions, held: Held, tally: Tally) 
         columns=plan.columns.schema.jsonValue(),
         key=plan.columns.key,
         listed=plan.observed.request.name.listed,
+        unsent_columns=_unsent_columns(plan),
         marker=last.table.marker if last else None,
         removed_edits=removed_edits.after_pass(plan, decisions),
         has_lost_rows=held.has_lost_rows and tally.waiting[Wait.SEND] > 0,
         unsent_rebuild=_unsent_rebuild(plan.observed.rebuild, held, tally),
     )
     return position.as_read(table) if table else position
+
+
+def _unsent_columns(plan: Plan) -> tuple[str, ...]:
+    """Return the table's columns that the folder lacks, and that the pass does not send."""
+    listing = plan.observed.listing
+    if plan.observed.options.sends:
+        return ()
+    replicated = listing.schema(listing.complete)
+    return tuple(name for name in plan.columns.schema.names if not columns.field_named(replicated, name))
 
 
 def _folder_position(plan: Plan, cursors: dict[str, int]) -> FolderPosition:

@@ -111,7 +111,8 @@ def _leaving_columns(observed: Observation, table: TableView) -> list[str]:
     state = observed.former_state
     if state is None or observed.action is Action.ADOPT:
         return []
-    unlisted = [each for each in table.detail.local_columns if columns.field_named(state.table.table_schema, each)]
+    replicated = {*map(str.lower, state.table.table_schema.names)} - {*map(str.lower, state.table.unsent_columns)}
+    unlisted = [each for each in table.detail.local_columns if each.lower() in replicated]
     return unlisted if unlisted and _is_filled_by_sync(table) and not _is_redefined(observed, table) else []
 
 

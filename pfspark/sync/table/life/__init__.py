@@ -65,7 +65,7 @@ class ListChange(Enum):
     HERE = auto()
     """It has changed at another table than the source, or it lists fewer columns. A reseed may send its list."""
     ELSEWHERE = auto()
-    """This site's file may be outdated, so that a reseed could send columns that are meant to be local."""
+    """This site is no writer, or its file may be outdated, so that a reseed could send columns that are meant to be local."""
 
 
 class Rivalry(Enum):

@@ -21,6 +21,8 @@ def find_list_change(observed: Observation) -> ListChange:
     own, state = observed.request.name.listed, observed.state
     if not (others := _other_lists(observed)):
         return ListChange.NONE
+    if not observed.request.is_writer:
+        return ListChange.ELSEWHERE
     if state and state.table.listed != own:
         is_current = state.folder.generation == observed.listing.generation
         return ListChange.AT_SOURCE if is_current and _source(observed) == observed.request.store.name else ListChange.HERE
@@ -38,13 +40,21 @@ def _other_lists(observed: Observation) -> dict[ColumnList, str]:
 
 
 def _source(observed: Observation) -> str:
-    """Return the store of the source. If none has announced a layout, any site that has the only writer counts as such."""
+    """Return the store of the source. If none has announced a layout, any site that has the only writer counts as such.
+
+    So does the one writer that the file names, because the table may have been switched over.
+    """
+    if observed.request.has_one_writer and observed.request.is_writer:
+        return observed.request.store.name
     latest = latest_announcement(each.manifest for each in observed.listing.sets)
     return latest.store if latest else observed.request.store.name
 
 
-def refuse_other_list(observed: Observation, change: ListChange) -> RefusedError:
-    """Return the error for a table whose list differs from the replicated one, and is not sent by this pass."""
+def refuse_other_list(observed: Observation, change: ListChange, *, is_undo: bool) -> RefusedError:
+    """Return the error for a table whose list differs from the replicated one, and is not sent by this pass.
+
+    `is_undo` says that the user wants the replicated rows back, so that a reseed would do the opposite.
+    """
     request, commands = observed.request, observed.request.commands
     sent = " and ".join(f"site {store} has sent {_describe(each)}" for each, store in _other_lists(observed).items())
     message = (
@@ -53,7 +63,10 @@ def refuse_other_list(observed: Observation, change: ListChange) -> RefusedError
         "file at all sites."
     )
     if change is ListChange.ELSEWHERE:
-        return RefusedError(f"{message} Then {commands.repeat()}.")
+        return RefusedError(f"{message} When a writer has sent the table with that list, {commands.repeat()}.")
+    if is_undo:
+        remedy = f"To get the replicated rows back first, apply the former list here, and {commands.repeat('--refill')}"
+        return RefusedError(f"{message} {remedy}.")
     reseed = f"replace the tables of the other sites with this one, {commands.reseed()}"
     if change is ListChange.AT_SOURCE:
         return RefusedError(

@@ -151,7 +151,9 @@ def _refuse(ruling: Ruling, supervisor: Supervisor) -> None:
 
 def _refuse_list(ruling: Ruling, _supervisor: Supervisor) -> None:
     """Raise the error for a table about whose columns the sites disagree."""
-    raise column_lists.refuse_other_list(ruling.observed, ruling.facts.list_change)
+    facts = ruling.facts
+    is_undo = facts.command is Command.REFILL or facts.verdict is Command.REJECT
+    raise column_lists.refuse_other_list(ruling.observed, facts.list_change, is_undo=is_undo)
 
 
 def _remember_rebuild(ruling: Ruling, supervisor: Supervisor) -> None:

@@ -86,6 +86,7 @@ class TablePosition:
         columns: The portable schema that the table had in it, as JSON.
         key: The names of its key columns.
         listed: The columns that this site's file listed then.
+        unsent_columns: The columns that its users have added, if this site does not send. No other site has them.
         marker: The text by which the last write of the sync is found in the table's history.
         detail: Its properties, or None if the pass has changed them, so that the next one must read them.
         stamp: A hash of that version's file in the Delta log, or an empty string. See `TableView.stamp_of`.
@@ -102,6 +103,7 @@ class TablePosition:
     columns: dict[str, Any]
     key: tuple[str, ...]
     listed: ColumnList = None
+    unsent_columns: tuple[str, ...] = ()
     marker: str | None = None
     detail: Detail | None = None
     stamp: str = ""
