@@ -75,7 +75,7 @@ def overwrite(table: UserTable, writes: Writes, *, current: Layout, wanted: Layo
             writer.options(**options, mergeSchema="true").overwrite(F.lit(True))
         else:
             _overwrite_schema(table, _with_layout(table, rows, writes.schema, wanted, local), wanted, options)
-            _restore_local_clustering(table, writes.schema, wanted)
+    _restore_local_clustering(table, writes.schema, wanted)
 
 
 def _new_rows(table: UserTable, writes: Writes, local: dict[str, StructField]) -> DataFrame:
@@ -162,10 +162,14 @@ def _overwrite_schema(table: UserTable, rows: DataFrame, layout: Layout, options
 
 
 def _restore_local_clustering(table: UserTable, schema: StructType, wanted: Layout) -> None:
-    """Cluster a table again after its schema was overwritten, if it was clustered by a local column. No layout shows that."""
+    """Cluster a table again if the overwrite has ended its clustering by a local column, which no layout shows."""
     local = StructType([*table.projection.local_fields.values()])
     former = [each.replace("`", "") for each in table.detail.clustering_columns]  # Delta quotes some names
-    if wanted.partition_columns or not any(is_path_in(local, each) for each in former):
+    if (
+        wanted.partition_columns
+        or not any(is_path_in(local, each) for each in former)
+        or table.read_again().detail.clustering_columns
+    ):
         return
     fields = StructType([*schema, *local])
     layout = Layout(clustering_columns=tuple(each for each in former if is_path_in(fields, each)))
