@@ -222,6 +222,7 @@ def test_lake_of_format_5_gains_the_bases_of_pending_and_deferred_edits(
         lake.modify("PFS1", "/Sales", "first", b"later", at=f"{DAY}09:00:00Z", base="PFS1:1")
         lake.round(f"{DAY}00:35:00Z")
         assert lake._context.tables.snapshot().row.format == FORMAT
+        lake.apply({"schemas": {"tables": {"exclude": "tmp_*"}}})  # a table gains its later columns with its next write
     assert arrow_state(Lake.open(path, spark)._context.state())["edits"]["base"].to_pylist() == ["PFS1:1"]
     assert all(tuple(each.name for each in DeltaTable(path / name).schema().fields) == TABLES[name].names for name in TABLES)
 
