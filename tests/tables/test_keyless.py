@@ -56,7 +56,7 @@ def test_equal_rows_stay_distinct_and_appends_read_only_their_files(logs, tmp_pa
     assert a.send() == {"pulled": 1, "pushed": 1, "known": 7}
 
     a.sql(f"INSERT OVERWRITE $t {rows('aabddex')}")
-    b.sql("DELETE FROM $t WHERE v IN ('b', 'c')", f"INSERT INTO $t {rows('by')}")  # a second overwrite would be a rival
+    b.sql("DELETE FROM $t WHERE v IN ('a', 'c')", f"INSERT INTO $t {rows('aaay')}")  # a second overwrite would be a rival
     assert a.send() == {"pulled": 1, "deleted": 3, "known": 6}
     assert b.send() == {"pulled": 1, "deleted": 2, "pushed": 2, "expunged": 1, "known": 5}
     assert a.sync() == {"pushed": 1, "known": 7} and values(a, b) == "aabddexy"

@@ -7,7 +7,7 @@ import pytest
 
 from pfspark.rules.row_decisions import Allowed
 from pfspark.sync.control.requests import Command
-from pfspark.sync.table.life import Action, Change, Facts, FolderChange, Loss, Rivalry, next_action
+from pfspark.sync.table.life import Action, Change, Facts, FolderChange, ListChange, Loss, Rivalry, next_action
 
 pytestmark = pytest.mark.data_loss
 
@@ -17,6 +17,7 @@ WORDS = {
     "folder_dropped": {"folder": FolderChange.DROPPED},
     **{f"rival_{each.name.lower()}": {"rivalry": each} for each in Rivalry},
     **{f"--{each}": {"command": each} for each in (Command.RESET, Command.RESEED, Command.REFILL)},
+    **{f"list_{each.name.lower()}": {"list_change": each} for each in ListChange if each is not ListChange.NONE},
     "approved": {"verdict": Command.APPROVE},
     "rejected": {"verdict": Command.REJECT},
     "--no-delete": {"sends": Allowed.ROWS},
@@ -131,6 +132,16 @@ CASES = """
     recreated --reseed                                         RESEED
     recreated --refill                                         REFILL
     none --reset                                               SYNCHRONIZE
+
+    none list_at_source small_loss                             RESEED
+    none list_at_source large_loss                             HOLD_REBUILD
+    none list_at_source other_writers                          REFUSE_LIST
+    none list_at_source --no-delete                            REFUSE_LIST
+    none list_at_source --refill                               REFUSE_LIST
+    none list_here                                             REFUSE_LIST
+    none list_here --reseed                                    RESEED
+    none list_elsewhere --reseed                               REFUSE_LIST
+    dropped list_elsewhere                                     HOLD_DROP
 """
 ROWS = [line.split() for line in CASES.splitlines() if line.strip()]
 SENDS_A_REBUILD = (Action.RESEED, Action.SEND_DIFFERENCE)
@@ -143,8 +154,10 @@ def all_facts():
     }  # fmt: skip
     fixed = dict.fromkeys(("has_same_definition", "has_reusable_records", "has_lost_inherited_rows", "is_redefined"), True)
     names = [each.name for each in fields(Facts) if each.name not in (*fixed, "has_invalid_keys", "has_edits_unseen_by_reseed")]
-    for values in itertools.product(*(choices.get(name, (False, True)) for name in names)):
-        yield Facts(**dict(zip(names, values, strict=True)), **fixed)
+    # Another list of columns is ruled on before any rivalry.
+    for varied in {"list_change": [ListChange.NONE]}, {"list_change": ListChange, "rivalry": [Rivalry.NONE]}:
+        for values in itertools.product(*((choices | varied).get(name, (False, True)) for name in names)):
+            yield Facts(**dict(zip(names, values, strict=True)), **fixed)
 
 
 @pytest.mark.parametrize("row", ROWS, ids=" ".join)
