@@ -14,6 +14,8 @@ from tests.support.schemas import Schema
 from tests.support.table_sync import FEED
 
 FIRST_ROWS = 10
+SECRET = "s3cr3t"
+"""The value of the local column in the first rows of a table that `has_list`."""
 
 
 @dataclass
@@ -40,6 +42,7 @@ class FailureStory:
     table: str
     has_key: bool
     has_feed: bool
+    has_list: bool
     rows: dict[int, Row] = field(default_factory=dict)
     problems: dict[str, str | None] = field(default_factory=dict)
     events: int = 0
@@ -49,7 +52,8 @@ class FailureStory:
 
     def create(self, site: Schema) -> None:
         properties = (FEED if self.has_feed else {}) | ({"pfspark.key": "id"} if self.has_key else {})
-        site[self.table].create(f"SELECT int(id), 'first' AS v FROM range(0, {FIRST_ROWS}, 1, 1)", properties)
+        local = f", '{SECRET}' AS note" if self.has_list else ""
+        site[self.table].create(f"SELECT int(id), 'first' AS v{local} FROM range(0, {FIRST_ROWS}, 1, 1)", properties)
         self.rows = {id: Row([(None, site.host), ("first", site.host)], kept=1) for id in range(FIRST_ROWS)}
 
     def read(self, site: Schema) -> list[tuple[int, str]]:
@@ -71,7 +75,8 @@ class FailureStory:
         site.sites.spark.sql(  # the site's lake may be unreachable
             f"MERGE INTO delta.`{site.path / self.table}` AS t "
             f"USING (SELECT * FROM VALUES {source} AS rows(id, v)) AS s ON t.id = s.id "
-            "WHEN MATCHED AND s.v IS NULL THEN DELETE WHEN MATCHED THEN UPDATE SET * WHEN NOT MATCHED THEN INSERT *"
+            "WHEN MATCHED AND s.v IS NULL THEN DELETE WHEN MATCHED THEN UPDATE SET v = s.v "
+            "WHEN NOT MATCHED THEN INSERT (id, v) VALUES (s.id, s.v)"
         )
         for id, each in changes.items():
             row = self.rows.setdefault(id, Row([(None, site.host)], kept=0))
@@ -121,6 +126,11 @@ class FailureStory:
                 self.fail(f"Row {id} is {shown.get(id)} instead of {row.values[row.kept][0]}.")
         if conflicts := sites[0][self.table].conflicts():
             self.fail(f"Rows that one site has changed are conflicts: {conflicts}")
+
+    def check_local_values(self, source: Schema) -> None:
+        notes = source[self.table].values("note")
+        if lost := [id for id, note in notes.items() if id < FIRST_ROWS and note != SECRET]:
+            self.fail(f"The rows {lost} have lost their local values.")
 
     def fail(self, message: str) -> None:
         self.failures.append(message), self.log.append(f"FAILED: {message}")

@@ -1,6 +1,7 @@
 """The short stories of a table at three sites with a failure, which comes before, between or after two events.
 
 Each story has its own table, and the stories of a test share their calls and their failure. The failure hits the second site.
+One table has a list of columns, and a local column at its source.
 `--seed` changes which site creates the tables, where the events happen, and which tables have a feed.
 `tests.support.failure_stories` has the checks.
 """
@@ -11,8 +12,9 @@ from itertools import count, product
 
 import pytest
 
-from tests.support.failure_stories import FailureStory
+from tests.support.failure_stories import SECRET, FailureStory
 from tests.support.failures import Snapshot, arrivals, misdate_last_commit, rejoin
+from tests.support.lake_contents import in_any_file
 from tests.support.schemas import schemas
 
 pytestmark = [pytest.mark.exhaustive, pytest.mark.data_loss]
@@ -27,13 +29,24 @@ class Play:
     def __init__(self, sites, seed):
         self.sites, self.rng, self.limits = sites, random.Random(seed), count(30)
         self.stories = {
-            FailureStory(f"{position}_{'key' if has_key else 'log'}", has_key, has_feed=(index // 2 + seed) % 2 == 0): earlier
+            FailureStory(
+                f"{position}_{'key' if has_key else 'log'}", has_key,
+                has_feed=(index // 2 + seed) % 2 == 0, has_list=has_key and (earlier + seed) % 3 == 1,
+            ): earlier
             for index, ((position, earlier), has_key) in enumerate(product(EARLIER_EVENTS.items(), (True, False)))
-        }
+        }  # fmt: skip
+        [self.listed] = (each for each in self.stories if each.has_list)
+        self.tables = {self.listed.table: {"columns": ["id", "v"]}}
+        sites[0].sites.declared["schemas"] = {"sales": {"tables": self.tables}}  # for a site that rejoins
+        for each in sites:
+            self.declare(each)
         self.first, self.victim, self.last = sites
         self.source = sites[seed % 2]
         for each in self.stories:
             each.create(self.source)
+
+    def declare(self, site, **settings):
+        site.declare(**{"tables": self.tables} | settings, prune=True)
 
     def call(self, *sites, **options):
         changed = []
@@ -85,6 +98,9 @@ class Play:
             if not has_changed and turn < 3:
                 self.later_events(*self.sites)
         missing = self.check_waits(self.victim)
+        self.listed.check_local_values(self.source)
+        if leaks := [found for each in self.sites if (found := in_any_file(each.sites.path(each.host), {SECRET}))]:
+            self.listed.fail(f"A local value is in a lake: {leaks}")
         for each in self.stories:
             each.check_rest(self.sites)
             if causes := [cause for (table, _), cause in missing.items() if table == each.table and cause]:
@@ -166,24 +182,34 @@ class Play:
         self.begin()
         self.earlier_events(self.first, 1), self.call(self.first, self.victim)
         self.earlier_events(self.victim, 2)
-        self.first.declare(sites=[self.first.host, self.last.host]), self.note("removal")
+        self.declare(self.first, sites=[self.first.host, self.last.host]), self.note("removal")
         self.call(self.first, self.victim, self.last, self.victim, self.first, self.victim)
         self.later_events(self.first, self.last), self.call(self.first, self.last)
-        self.first.declare(prune=True), self.note("return")
+        self.declare(self.first), self.note("return")
 
     def switched_writer(self):
         """The files name different writers for a while, and users write at all sites."""
         self.begin()
         self.earlier_events(self.first, 1), self.call(self.first, self.victim)
         self.earlier_events(self.victim, 2)
-        self.victim.declare(writers=[self.first.host]), self.first.declare(writers=[self.victim.host]), self.note("no writer")
+        self.declare(self.victim, writers=[self.first.host]), self.declare(self.first, writers=[self.victim.host])
+        self.note("no writer")
         self.call(*self.sites), self.later_events(*self.sites), self.call(*self.sites), self.check_waits(self.victim)
-        self.victim.declare(prune=True), self.first.declare(prune=True), self.note("all write")
+        self.declare(self.victim), self.declare(self.first), self.note("all write")
+
+    def other_columns(self):
+        """The last site's file lists fewer columns for a while, and then has no list. Users write at all sites."""
+        self.begin()
+        self.earlier_events(self.first, 1), self.call(self.first, self.last)
+        self.earlier_events(self.last, 2)
+        self.declare(self.last, tables={self.listed.table: {"columns": ["id"]}}), self.note("fewer columns")
+        self.call(*self.sites), self.later_events(self.last), self.declare(self.last, tables={}), self.note("no list")
+        self.call(*self.sites), self.check_waits(self.last), self.declare(self.last), self.note("the same list")
 
 
 FAILURES = (
     "outage", "restored_lake", "restored_machine", "rejoin", "rejoin_after_erasure", "late_join", "pruning", "erasure_sweep",
-    "wrong_clock", "removed_site", "switched_writer",
+    "wrong_clock", "removed_site", "switched_writer", "other_columns",
 )  # fmt: skip
 
 

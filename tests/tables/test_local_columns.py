@@ -10,6 +10,8 @@ from pyspark.sql.types import StructType
 from pfspark.model.constants import ROW_BATCH
 from pfspark.query.syncs import sync_health
 from pfspark.sync.table.delta.details import replicated_properties
+from pfspark.sync.table.delta.names import TableName
+from pfspark.sync.table.delta.view import TableView
 from tests.support.clocks import clock_ahead
 from tests.support.failures import Snapshot, rejoin
 from tests.support.lake_contents import in_any_file, in_bodies
@@ -426,3 +428,10 @@ def test_new_list_keeps_a_column_that_was_never_sent_and_follows_the_switched_wr
     assert_agree(us, eu)
     assert us["t"].values("note") == notes and eu["t"].values("extra") == dict.fromkeys(notes, "leaving")
     assert_private(eu, us)
+
+
+@pytest.mark.exhaustive
+def test_local_time_partition_counts_for_the_check_of_the_time_zone(hosts, spark):
+    eu, _ = hosts
+    eu["t"].sql("CREATE TABLE $t (id INT, v STRING, at TIMESTAMP) USING delta PARTITIONED BY (at)")
+    assert TableView.find(spark, TableName("t", eu["t"].name, str(eu["t"].path)).with_columns(["id", "v"])).has_time_partitions

@@ -20,6 +20,7 @@ from tests.support.schemas import schemas, settle
 
 ROWS = "SELECT int(id), 'old' AS v FROM range(0, 3, 1, 1)"
 SECRETS = "SELECT 1 AS id, 'secret-salary' AS v"
+SALARIES = "SELECT 1 AS id, 'secret-salary' AS salary"
 
 
 @pytest.fixture
@@ -219,10 +220,50 @@ def test_restored_lake_gets_its_later_declaration_back(hosts):
     assert not (has_secret(eu) or has_secret(us))
 
 
+@pytest.mark.data_loss
+@pytest.mark.parametrize(
+    "source", [pytest.param("backup", marks=pytest.mark.integration), pytest.param("snapshot", marks=pytest.mark.exhaustive)]
+)
+def test_restored_lake_sends_nothing_that_a_later_file_keeps_local(hosts, tmp_path, source):
+    eu, us = hosts
+    eu["t"].create("SELECT 1 AS id, 'old' AS v, 0 AS n, 'public' AS salary")
+    declare(hosts, tables={"t": {"key": "id"}})
+    eu.replicate(), us.replicate()
+    eu.lake.backup(tmp_path / "backup", verify=False)
+    snapshot = Snapshot(eu)
+    declare(hosts, exclude=["salaries"], tables={"t": {"columns": ["id", "v"]}})
+    eu.replicate(), us.replicate()
+    eu["t"].sql("UPDATE $t SET v = 'new', salary = 'secret-salary'"), eu["salaries"].create(SECRETS)
+    if source == "backup":
+        eu.sites.roll_back("eu", tmp_path / "backup")
+        with eu.sites.unreachable("us"):
+            assert eu.replicate() == {} and "the lake was restored" in eu.problems["t"] and "salaries" in eu.problems
+    else:
+        snapshot.restore_lake()
+    settle(eu, us)
+    assert us.contents() == {"t": [(1, "new")]} and (eu.problems, us.problems) == ({}, {})
+    assert not (has_secret(eu) or has_secret(us))
+    eu["t"].sql("UPDATE $t SET v = 'during an outage'")
+    with eu.sites.unreachable("us"):
+        assert eu.replicate() == {"t": {"rows_sent": 1}}
+
+
+@pytest.mark.integration
+@pytest.mark.data_loss
+def test_copy_of_a_table_with_fewer_sites_is_not_sent_unasked(hosts):
+    eu, us = hosts
+    eu["salaries"].create(SALARIES), eu["backup"].create(SALARIES)
+    eu.declare(tables={"salaries": {"sites": ["eu"]}})
+    assert eu.replicate().keys() == {"salaries"} and "may be a copy of salaries" in eu.problems["backup"]
+    eu.drop("salaries")  # as if it were rebuilt and renamed between two calls
+    eu.replicate(), us.replicate()
+    assert "may be a copy of salaries" in eu.problems["backup"] and not has_secret(us)
+
+
 @pytest.mark.exhaustive
 def test_table_keeps_its_limits_under_another_folder_or_name_and_beside_a_declared_key(hosts):
     eu, us = hosts
-    eu["t"].create(ROWS), eu["salaries"].create(SECRETS), eu["private"].create(SECRETS)
+    eu["t"].create(ROWS), eu["salaries"].create(SALARIES), eu["private"].create(SECRETS)
     declare(hosts, tables={"salaries": {"sites": ["eu"]}, "private": {"key": "id"}})
     eu.replicate(exclude="private"), eu.replicate()
     with pytest.raises(RefusedError, match="under which it has been replicated"):
@@ -231,7 +272,7 @@ def test_table_keeps_its_limits_under_another_folder_or_name_and_beside_a_declar
     with pytest.raises(RefusedError, match="under which it has been replicated"):
         eu.lake.replicate(renamed)
     shutil.move(renamed, eu.path)
-    eu.rebuild("salaries", SECRETS), eu.replicate()
+    eu.rebuild("salaries", SALARIES), eu.replicate()
     shutil.move(eu.path / "salaries", eu.path / "pay")
     eu.replicate(), us.replicate()
     assert us.contents().keys() == {"t"} and not has_secret(us)

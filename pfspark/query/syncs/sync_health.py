@@ -174,6 +174,18 @@ class Verified(NamedTuple):
     at: datetime
 
 
+class Restores(BaseModel, frozen=True):
+    """What shows that a lake has returned to an earlier state. Both numbers are 0 in one that never has.
+
+    Attributes:
+        backup_round: The last round of the backup from which it was restored.
+        life_floor: The highest incarnation that it had used before its last rollback, as its peers have reported.
+    """
+
+    backup_round: int = 0
+    life_floor: int = 0
+
+
 class Call(BaseModel, frozen=True):
     """A call of `replicate`, as its sign of life.
 
@@ -190,6 +202,7 @@ class Call(BaseModel, frozen=True):
         guarded_ids: The recent Delta IDs of each table that is excluded by name, or has its own sites or columns.
         unlisted: The tables that the file of some site keeps from this one, whether or not it has them.
         included: The patterns that calls with `--table` have replicated all the same, each with the time of a recent one.
+        restores: The restores after which the site has caught up, so that it knows its latest limits again.
     """
 
     at: datetime
@@ -205,6 +218,7 @@ class Call(BaseModel, frozen=True):
     guarded_ids: dict[str, list[str]] = {}
     unlisted: list[str] = []
     included: dict[str, datetime] = {}
+    restores: Restores = Restores()
 
 
 class Health(BaseModel, frozen=True):

@@ -65,7 +65,7 @@ def make_call(request: SchemaRequest, recorder: HealthRecorder, renew: Renew, re
         )
         permissions = stored_limits.find_permissions(request, shared, predecessors, folders, listed or ())
         request = replace(request, permissions=permissions)
-        catch_up = CatchUp(shared, folders.by_table, may_wait=options.wait)
+        catch_up = CatchUp(shared, folders, may_wait=options.wait)
         request, folders = obey_files(request, shared, folders, listed, catch_up, result)
         if not options.verify:  # the limits must hold even if the call is killed
             recorder.update(limits=permissions.limits)
@@ -99,8 +99,9 @@ def make_call(request: SchemaRequest, recorder: HealthRecorder, renew: Renew, re
         local = sorted(name for name in names if not limits.covers(name) or (name in unlisted and name in present))
         last_round = snapshot.row.round if options.receives else 0
         call = Call(
-            at=datetime.now(UTC), round=last_round, left_out=left_out, local=local, unlisted=unlisted, noted=sorted(result.notes)
-        )
+            at=datetime.now(UTC), round=last_round, left_out=left_out, local=local, unlisted=unlisted, noted=sorted(result.notes),
+            restores=catch_up.restores,
+        )  # fmt: skip
         sweeps, has_swept = sweep_after_call(request, shared, folders, recorder.health.sweeps)
         _give_sign_of_life(request, recorder, call, result, sweeps, catch_up.awaited, listed or ())
         result.add_sweeps(sweeps, has_edits=has_swept)
@@ -244,8 +245,8 @@ def _give_sign_of_life(
     call = call.model_copy(update=changes | exclusions)
     is_same = is_recent and problems == last.problems and sweeps == recorder.health.sweeps
     is_same &= last.model_copy(update=exclusions) == last
-    is_same &= (call.local, call.unlisted, call.noted) == (last.local, last.unlisted, last.noted)
-    ids = with_ids(last.guarded_ids, {name: id for name, id in result.table_ids.items() if is_guarded(request, name)})
+    is_same &= (call.local, call.unlisted, call.noted, call.restores) == (last.local, last.unlisted, last.noted, last.restores)
+    ids = {name: each for name, each in with_ids(last.guarded_ids, result.table_ids).items() if is_guarded(request, name)}
     if not (is_same := is_same and ids == last.guarded_ids):
         local = {name.lower(): name for name in listed if name.lower() in call.local and is_guarded(request, name.lower())}
         call = call.model_copy(update={"guarded_ids": with_ids(ids, delta_ids(request, local))})

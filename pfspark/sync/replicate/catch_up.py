@@ -2,17 +2,21 @@
 
 Such a site first needs the hierarchy, which tells it the schema's tables, and then the changes of each. Checking that takes
 queries, so the schema's health lists the names that are `awaited`, and a site that has caught up checks nothing.
+
+A restored lake needs the hierarchy too. It has the limits of its backup, and only the hierarchy can have later ones.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection
 from functools import cached_property
 
 from pfspark.model.constants import HIERARCHY
 from pfspark.query.state.readiness import Lag, Wait, waits
+from pfspark.query.syncs.sync_health import Restores
+from pfspark.storage.rounds import cursors
 from pfspark.sync.replicate.member import Shared
-from pfspark.sync.store import TableFolder
+from pfspark.sync.store import SchemaFolders, Site
 from pfspark.sync.table.remedies import Commands, keep_replicating
 
 UNKNOWN_TABLES = "*"
@@ -26,13 +30,15 @@ class CatchUp:
         by_table: What each selected table waits for, once `check` has run.
     """
 
-    def __init__(self, shared: Shared, folders: Mapping[str, TableFolder], *, may_wait: bool) -> None:
+    def __init__(self, shared: Shared, folders: SchemaFolders, *, may_wait: bool) -> None:
         """`folders` are those of all tables, before the call adds any replica. `may_wait` is False with --no-wait."""
         self._site, self.by_table = shared.site, dict[str, Wait]()
         self._is_new = not shared.of_tables or UNKNOWN_TABLES in shared.parent.awaited
         earlier = {*shared.parent.awaited}
-        self._unchecked = {name for name, each in folders.items() if self._is_new or name in earlier or each.folder is None}
-        self._folders, self._may_wait = folders, may_wait
+        self._folders, self._others, self._may_wait = folders.by_table, folders.limits.keys() - {shared.site.name}, may_wait
+        self._unchecked = {name for name, each in self._folders.items() if self._is_new or name in earlier or each.folder is None}
+        self._recorded = shared.parent.call.restores if shared.parent.call else Restores()
+        self._restores = _read_restores(shared.site)
 
     @cached_property
     def _hierarchy(self) -> Wait | None:
@@ -51,6 +57,23 @@ class CatchUp:
         return waits(site.current(), site.org, site.name, folders, site.runner.settled_stores)
 
     @cached_property
+    def after_restore(self) -> Wait | None:
+        """The wait that must end before a restored lake makes any pass, which could send what a later file keeps at this site.
+
+        A lake that was restored from a backup and can read no other site believes that it is up to date, so it waits for one.
+        """
+        if self._restores == self._recorded or not self._may_wait:
+            return None
+        if self._restores.backup_round != self._recorded.backup_round and self._others and self._others <= self._unreachable:
+            return Wait(Lag.UNHEARD, tuple(sorted(self._others)))
+        return None if self._is_new else self._hierarchy
+
+    @property
+    def restores(self) -> Restores:
+        """The restores after which the next call need not wait."""
+        return self._recorded if self.after_restore else self._restores
+
+    @cached_property
     def before_new_tables(self) -> Wait | None:
         """The wait that must end before a local table gets a folder, if any. Another site may have a table of that name.
 
@@ -58,12 +81,12 @@ class CatchUp:
         would wait for each other.
         """
         wait = self._hierarchy
-        return None if wait and wait.lag is Lag.UNHEARD and self._site.may_be_first() else wait
+        return self.after_restore or (None if wait and wait.lag is Lag.UNHEARD and self._site.may_be_first() else wait)
 
     @property
     def lacks_folder_edits(self) -> bool:
-        """Whether the site knows of changes to the hierarchy that have yet to arrive."""
-        return self._hierarchy is not None and self._hierarchy.lag is Lag.BACKFILLING
+        """Whether the site knows of changes to the hierarchy that have yet to arrive, or may have lost some in a restore."""
+        return bool(self.after_restore or (self._hierarchy and self._hierarchy.lag is Lag.BACKFILLING))
 
     def for_unknown_tables(self, *, has_tables: bool) -> Wait | None:
         """Return the wait that must end before a new site knows all tables, or None if no more tables are expected.
@@ -94,3 +117,10 @@ class CatchUp:
             if_gone = "If it is gone for good, pass --no-wait once, which can bring deleted rows back"
             return f"{cause}. {if_gone}. To see why it cannot be reached, {commands.of_lake('status')}"
         return keep_replicating(commands)
+
+
+def _read_restores(site: Site) -> Restores:
+    """Return what the site's lake shows of its restores. This takes no query."""
+    snapshot = site.runner.last_snapshot()
+    life_floor = snapshot.row.cursors.get(cursors.key(cursors.LIFE_FLOOR, site.org), 0)
+    return Restores(backup_round=site.tables.files.backup_round(snapshot.first_round), life_floor=life_floor)

@@ -4,15 +4,17 @@ from __future__ import annotations
 
 import glob
 import logging
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
+from dataclasses import dataclass
 from difflib import get_close_matches
+from functools import cached_property
 
 from pfspark.errors import PfsparkError
 from pfspark.query.syncs.call_limits import matches
 from pfspark.query.syncs.sync_health import Call, Health
 from pfspark.sync.replicate.request import SchemaRequest
 from pfspark.sync.table.delta.view import TableView
-from pfspark.sync.table.rows import columns
+from pfspark.sync.table.state import moves
 from pfspark.sync.table.table_sync import reporting_failures
 
 logger = logging.getLogger(__name__)
@@ -59,20 +61,56 @@ def former_names(request: SchemaRequest, last: Call | None) -> dict[str, str]:
     return {id: name for name, ids in last.guarded_ids.items() if is_guarded(request, name) for id in ids} if last else {}
 
 
-def copied_table(request: SchemaRequest, syncs: Iterable[Health], table: TableView) -> str | None:
-    """Return the name of a replicated table with local columns of which a new `table` has every column, if there is one."""
-    for each in (each for each in syncs if each.table and each.table.local_columns):
-        assert each.table is not None
-        name = request.schema.name_in(each.target).lower()
-        listed = request.spec.of(name).columns
-        if listed and all(columns.field_named(table.schema, column) for column in (*listed, *each.table.local_columns)):
-            return name
-    return None
+@dataclass(frozen=True)
+class Originals:
+    """The tables that the file limits more than a new table, so that a copy of one must not be sent unasked.
+
+    `sites` are those in service, `syncs` has the health of the schema's tables, and `listed` has the names in the schema.
+    """
+
+    request: SchemaRequest
+    sites: Collection[str]
+    syncs: Collection[Health]
+    listed: Collection[str]
+
+    def of(self, table: TableView) -> str | None:
+        """Return the name of the table of which a new one may be a copy, if any.
+
+        It must have exactly the same columns. If the original has local columns, it may also have further ones.
+        """
+        own = {*map(str.lower, table.schema.names)}
+        for name, columns in self._columns.items():
+            spec = self.request.spec.of(name)
+            has_local_columns = spec.columns is not None and not columns <= {*spec.columns}
+            if (has_local_columns and columns <= own) or (self._has_fewer_sites(name) and columns == own):
+                return name
+        return None
+
+    @cached_property
+    def _columns(self) -> dict[str, set[str]]:
+        """The lower-case names of each original's columns. Those of one that is gone come from its last pass."""
+        schema, spec, found = self.request.schema, self.request.spec, dict[str, set[str]]()
+        limited = {name for name, each in spec.tables.items() if each.columns or self._has_fewer_sites(name)}
+        for each in self.syncs:
+            if each.table and (name := schema.name_in(each.target).lower()) in limited:
+                for state in moves.records_of(self.request.site, each).states[:1]:
+                    found[name] = {*map(str.lower, (*state.table.table_schema.names, *each.table.local_columns))}
+        present = _readable_tables(self.request, {each.lower(): each for each in self.listed if each.lower() in limited})
+        return found | {name: {*map(str.lower, table.schema.names)} for name, table in present}
+
+    def _has_fewer_sites(self, name: str) -> bool:
+        """Return whether the file keeps a table from some site that gets the undeclared ones."""
+        spec = self.request.spec
+        return not all(map(spec.of(name).lists, spec.sites or self.sites))
 
 
 def delta_ids(request: SchemaRequest, local: Mapping[str, str]) -> dict[str, str]:
     """Return the Delta ID of some tables, by which they are recognized after a rename. `local` maps them to their spelling."""
-    ids: dict[str, str] = {}
+    return {name: table.detail.id for name, table in _readable_tables(request, local)}
+
+
+def _readable_tables(request: SchemaRequest, local: Mapping[str, str]) -> Iterator[tuple[str, TableView]]:
+    """Yield each of some tables that can be read, with all its columns. `local` maps their names to their spelling."""
     for name in local:
         try:
             with reporting_failures(f"Table {request.schema.show(name)} cannot be read"):
@@ -80,5 +118,5 @@ def delta_ids(request: SchemaRequest, local: Mapping[str, str]) -> dict[str, str
         except PfsparkError as error:  # that may be why it is excluded
             logger.info("Table %s is known only by its name: %s", name, error)
         else:
-            ids |= {name: table.detail.id} if table else {}
-    return ids
+            if table:
+                yield name, table

@@ -15,7 +15,7 @@ from pfspark.query.syncs.sync_health import Call
 from pfspark.sync.replicate import discovery
 from pfspark.sync.replicate.call_result import CallResult
 from pfspark.sync.replicate.catch_up import CatchUp
-from pfspark.sync.replicate.disguised_tables import copied_table, former_names, is_guarded, misspelled_exclusions
+from pfspark.sync.replicate.disguised_tables import Originals, former_names, is_guarded, misspelled_exclusions
 from pfspark.sync.replicate.member import Member, Shared
 from pfspark.sync.replicate.missing_schema import may_have_existed
 from pfspark.sync.replicate.permissions import describe_writers
@@ -54,6 +54,10 @@ def find_members(
             remedy = f"Mount or restore it. To create the table again if the schema is gone for good, {refill}"
             result.add_problem(name, request.problem(name, f"the schema {schema.shown} does not exist", remedy))
         return []
+    if wait := catch_up.after_restore:
+        for name in folders:
+            cause = f"it {wait.predicate}, because the lake was restored, and may have lost limits on what leaves this site"
+            result.add_problem(name, request.problem(name, cause, catch_up.remedy(wait, request.commands_for(name))))
     local = _local_names(request, listed or (), result)
     if not catch_up.for_unknown_tables(has_tables=bool(local or folders)):  # otherwise any name may still arrive
         _warn_about_unknown_names(request, local, folders, exists=listed is not None)
@@ -64,7 +68,8 @@ def find_members(
     without_folder = [name for name, each in permissions.items() if each.options.sends or not each.is_writer]
     without_folder = _without_misspelled(request, without_folder, names, last, result)
     guarded_ids = former_names(request, last)
-    row_counts = pool.map(lambda name: _examine(request, shared, local[name], guarded_ids, result), without_folder)
+    originals = Originals(request, all_folders.limits.keys(), shared.of_tables, listed or ())
+    row_counts = pool.map(lambda name: _examine(request, local[name], guarded_ids, originals, result), without_folder)
     new = {name: rows for name, rows in zip(without_folder, row_counts, strict=True) if rows is not None}
     for name in [name for name in new if not permissions[name].is_writer]:
         del new[name]
@@ -186,7 +191,9 @@ def _without_misspelled(
     return [name for name in new if name not in (*misspelled, *in_file)]
 
 
-def _examine(request: SchemaRequest, shared: Shared, name: str, guarded: Mapping[str, str], result: CallResult) -> int | None:
+def _examine(
+    request: SchemaRequest, name: str, guarded: Mapping[str, str], originals: Originals, result: CallResult
+) -> int | None:
     """Check whether a name in the schema that has no folder yet is a Delta table that can be replicated.
 
     If so, return its row count in a dry run, and 0 otherwise. If not, or if it cannot be read, note the reason in `result` and
@@ -204,9 +211,7 @@ def _examine(request: SchemaRequest, shared: Shared, name: str, guarded: Mapping
                     kind = "restricted" if request.permissions.limits.covers(former) else "excluded"
                     result.ignored[name] = f"It is the {kind} table {former}. To start it, name it with --table."
                     result.declined.append(name.lower())
-                elif not request.permissions.names_exactly(name.lower()) and (
-                    original := copied_table(request, shared.of_tables, table)
-                ):
+                elif not request.permissions.names_exactly(name.lower()) and (original := originals.of(table)):
                     result.add_problem(name.lower(), _copy_problem(request, name, original))
                 else:
                     return table.count_rows() if request.options.dry_run else 0
@@ -219,8 +224,8 @@ def _examine(request: SchemaRequest, shared: Shared, name: str, guarded: Mapping
 
 def _copy_problem(request: SchemaRequest, name: str, original: str) -> str:
     send, exclude = request.commands_for(name.lower()).repeat(), request.commands.repeat("--exclude", glob.escape(name.lower()))
-    cause = f"it was not sent, because it may be a copy of {original}, and has the columns that must stay at this site"
-    return request.problem(name, cause, f"Declare its columns too. To send it whole, {send}. To exclude it, {exclude}")
+    cause = f"it was not sent, because it may be a copy of {original}, whose sites or columns the file limits"
+    return request.problem(name, cause, f"Declare it too. To send it whole, {send}. To exclude it, {exclude}")
 
 
 def _members(

@@ -111,6 +111,11 @@ class LocalFiles(Files):
         manifest = read_manifest(self._path)
         return super().is_unused_backup(last) or (manifest is not None and manifest.digest == last.digest)
 
+    def backup_round(self, first_round: int) -> int:
+        """Return the last round of the backup that this lake is or was, or 0."""
+        manifest = read_manifest(self._path)
+        return manifest.round if manifest else super().backup_round(first_round)
+
     def copy_into(self, target: Files) -> FileCopy | None:
         """Return the copy of these files into another location, or None if that takes no files."""
         return target.copy_of(self._path)

@@ -70,6 +70,10 @@ class Files:
         """Return whether a lake with this last ledger row is a backup in which no round has run."""
         return last.kind == RoundKind.COPIED
 
+    def backup_round(self, first_round: int) -> int:
+        """Return the last round of the backup that this lake is or was, or 0. `first_round` is that of its ledger's summary."""
+        return first_round if first_round > 1 else 0
+
     def copy_into(self, target: Files) -> FileCopy | None:
         """Return the copy of these files into another location, or None if only the rows can be copied (`backup_rows`)."""
         return None

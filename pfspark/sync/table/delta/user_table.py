@@ -143,7 +143,7 @@ class UserTable:
     @property
     def has_time_partitions(self) -> bool:
         """Whether a partition column is a TIMESTAMP, whose stored values may lack a time zone."""
-        fields = (columns.field_named(self.schema, name) for name in self.detail.partition_columns)
+        fields = (columns.field_named(self.projection.all_fields, name) for name in self.detail.partition_columns)
         return any(each and isinstance(each.dataType, TimestampType) for each in fields)
 
     @property
