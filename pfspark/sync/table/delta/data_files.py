@@ -48,7 +48,7 @@ class DataFile:
 
 @dataclass(frozen=True)
 class FileChanges:
-    """The files that some commits have added and removed, other than in a compaction or with a deletion vector."""
+    """The files that some commits have added and removed, other than with a deletion vector."""
 
     added: Sequence[DataFile]
     removed: Sequence[DataFile]
@@ -106,7 +106,8 @@ def _read_changes(table: UserTable, versions: Collection[int], stored: StructTyp
     """Read the log files of some commits, and return the data files that they have added and removed.
 
     Files with a deletion vector are left out, because only Delta can tell their rows, and `has_deletion_vectors` reports them.
-    Return None if there are too many files, or if the log omits the partition values of one.
+    Return None if there are too many files, or if the log omits the partition values of one. The same holds for a file that is
+    said to change no data: any writer can claim that, but the file may also be an old one that is only listed again.
     """
     paths = [log_files.path_in_log(table, f"{version:020}.json") for version in versions]
     actions = log_files.file_reader(table).schema(f"add {_ACTION}, remove {_ACTION}").json(paths)
@@ -115,8 +116,9 @@ def _read_changes(table: UserTable, versions: Collection[int], stored: StructTyp
         F.isnotnull("add").alias("is_added"),
         log_files.version_of_file().alias("version"),
     )
-    rows = to_arrow(changes.where("file.dataChange").select("file.*", "is_added", "version").limit(MAX_FILES + 1)).to_pylist()
-    if len(rows) > MAX_FILES or any(row["partitionValues"] is None for row in rows if table.detail.partition_columns):
+    rows = to_arrow(changes.where("file IS NOT NULL").select("file.*", "is_added", "version").limit(MAX_FILES + 1)).to_pylist()
+    lacks_partition = any(row["partitionValues"] is None for row in rows if table.detail.partition_columns)
+    if len(rows) > MAX_FILES or lacks_partition or not all(row["dataChange"] for row in rows):
         return None
     files: dict[bool, list[DataFile]] = {True: [], False: []}
     for row in (each for each in rows if each["deletionVector"] is None):

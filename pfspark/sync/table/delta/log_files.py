@@ -24,6 +24,8 @@ T = TypeVar("T")
 GENERATION_EXPRESSION = "delta.generationExpression"
 IDENTITY_START, IDENTITY_STEP = "delta.identity.start", "delta.identity.step"
 _METADATA = "struct<schemaString:string>"
+_COMMITS_AND_CHECKPOINTS = "[0-9]" * 20 + "{.json,.checkpoint.*.json}"
+"""Leaves out compacted logs, which stay after their commits have expired, and may then have an outdated schema."""
 _HIDDEN: WeakKeyDictionary[SparkSession, dict[str, bool]] = WeakKeyDictionary()
 """For each session, whether it is refused the files of a table, by the table's SQL name."""
 
@@ -47,7 +49,7 @@ def logged_schema(table: UserTable) -> dict[str, Any] | None:
     # Cheapest first. The `.crc` file is optional, and the commit that has set the schema may survive only in a checkpoint.
     sources: list[Callable[[], str | None]] = [
         lambda: _schema_in_checksum_file(table),
-        lambda: _latest_schema(log_files("json", "[0-9]*.json"), table.commit.version),
+        lambda: _latest_schema(log_files("json", _COMMITS_AND_CHECKPOINTS), table.commit.version),
         lambda: _latest_schema(log_files("parquet", "[0-9]*.checkpoint*.parquet"), table.commit.version),
     ]
     return next((json.loads(schema) for each in sources if (schema := attempt(table, each))), None)

@@ -261,6 +261,8 @@ class UserTable:
             return self._count_at(version) in (None, commit.new_rows or 0) and self._count_at(version - 1) != 0
         if not commit.replaces_rows(is_partitioned=is_partitioned):
             return False
+        if commit.operation == "DELETE":  # some engines, such as Trino, log no predicate
+            return not self._count_at(version)
         if commit.new_rows is None or not commit.may_be_partial_overwrite(is_partitioned=is_partitioned):
             return True
         return (self._count_at(version) or 0) <= commit.new_rows
