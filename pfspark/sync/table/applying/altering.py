@@ -9,6 +9,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Iterator, Sequence
 
+from pfspark.model.command_lines import run_sql
 from pfspark.sync.table.applying.other_writers import require_safe_commits
 from pfspark.sync.table.applying.writing import read_written_table, require_current, store_altered
 from pfspark.sync.table.delta import constraints, layout_changes, layouts
@@ -52,15 +53,18 @@ def remove_parts(plan: Plan, removals: Sequence[LayoutChange]) -> bool:
 def add_parts(plan: Plan, state: State, log: PassLog) -> State:
     """After the rows are written, alter a copy to match its source's layout. Store and return the updated state.
 
-    A part that is unsafe, or that the rows violate only under this session's settings, is left out and reported once. Any other
-    part that fails stays a problem, and each pass with work tries it again.
+    A part is left out and reported once if it is unsafe, needs a table feature or new files, or if the rows violate it only
+    under this session's settings. Any other part that fails stays a problem, and each pass with work tries it again.
     """
     assert plan.alteration is not None
     table, schema = read_written_table(plan.observed, state.table), plan.columns.schema
     alteration = plan_alteration(table.layout(), plan.alteration.source, plan.alteration.inherited, schema)
     describe = describe_table(table.name.sql)
     omitted, failed = [*_untrusted(alteration, plan)], dict[str, Notice]()
-    for each in layout_changes.change_layout(table, alteration.current, alteration.wanted):
+    optional = layout_changes.needing_a_feature(table, alteration.current, alteration.wanted)
+    log.report(*(_feature_notice(table, each) for each in optional), *_type_notices(table, alteration, plan))
+    wanted = alteration.wanted.without([each.part for each in optional])
+    for each in layout_changes.change_layout(table, alteration.current, wanted):
         if each.has_stand_in:
             logger.warning("Table %s follows its source without %s. %s.", table.name.shown, each.description, describe)
         elif (violation := _violation(table, alteration, each, plan)) and violation.session_cause:
@@ -71,6 +75,21 @@ def add_parts(plan: Plan, state: State, log: PassLog) -> State:
     followed = {part: value for part, value in alteration.source.digests().items() if part not in failed}
     kept = {part: value for part, value in alteration.inherited.items() if part in failed or not is_followed(part)}
     return store_altered(plan.observed, state.with_source_followed(kept | followed, failed.values()))
+
+
+def _feature_notice(table: TableView, change: LayoutChange) -> Notice:
+    cause = f"it follows its source without {change.subject}, which needs a table feature that some writers lack"
+    return Notice(cause, f"To add both, {run_sql(*(f'ALTER TABLE {table.name.sql} {each}' for each in change.clauses))}")
+
+
+def _type_notices(table: TableView, alteration: Alteration, plan: Plan) -> Iterator[Notice]:
+    """Yield a notice about the types that are new at the source, and that no ALTER statement can give the table."""
+    digests = alteration.source.digests()
+    changes = layout_changes.type_changes(table.schema, alteration.current, alteration.wanted)
+    new = (each for each in changes if digests.get(each.part) != alteration.inherited.get(each.part))
+    if subjects := [each.subject for each in new if not each.is_possible]:
+        cause = f"it lacks {' and '.join(subjects)}, so a statement can have another result here than at its source"
+        yield Notice(cause, f"To replace it with the replicated table, {plan.observed.request.commands.repeat('--refill')}")
 
 
 def _untrusted(alteration: Alteration, plan: Plan) -> Iterator[str]:

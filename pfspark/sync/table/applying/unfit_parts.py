@@ -1,7 +1,8 @@
 """Leave out the parts of the source's layout that would keep the replicated rows from this table.
 
 Delta evaluates a CHECK constraint or a generated column in the session of whoever writes. Rows that satisfied it at their own
-site can therefore violate it here, in another time zone or ANSI mode. Any other violation is an error.
+site can therefore violate it here, in another time zone or ANSI mode. Some engines do not enforce the length of a
+string. Any other violation is an error.
 """
 
 from __future__ import annotations
@@ -29,14 +30,16 @@ from pfspark.sync.table.rows.packed_rows import PackedRows
 def layout_for_copy(plan: Plan, source: Layout) -> tuple[Layout, list[str]]:
     """Return the layout with which to create the table, and descriptions of the parts of the `source` that it lacks.
 
-    No statement can remove the expression of a generated column later, so the incoming rows are read to check it first.
+    No statement can remove the expression of a generated column later, so the incoming rows are read to check it first, and
+    the lengths with it.
     """
     layout, omitted = layouts.trusted(source, plan.columns.schema)
-    if not (generated := [each for each in constraints.of_layout(layout) if each.removal is None]):  # CHECKs have a `removal`
+    generated = (each for each in constraints.of_layout(layout) if each.removal is None)  # CHECKs have a `removal`
+    if not (candidates := [*generated, *constraints.of_lengths(layout, plan.columns.schema)]):
         return layout, omitted
     reader = open_batches(plan.observed.listing, plan.incoming, plan.columns.schema)
     versions = Relation(lambda _spark: reader.with_values().where("hash IS NOT NULL"), estimated_rows=reader.count)
-    unfit = _unfit_expressions(plan, generated, plan.observed.lookup.evaluator.sized_dataframe(versions))
+    unfit = _unfit_parts(plan, candidates, plan.observed.lookup.evaluator.sized_dataframe(versions))
     return layout.without([each.constraint.part for each in unfit]), [*omitted, *map(describe_unfit, unfit)]
 
 
@@ -50,7 +53,8 @@ def fit_replacement(plan: Plan, decisions: Decisions, composed: PackedRows | Non
     # Only constraints that the table has already can refuse the overwrite. New ones are added after the rows.
     kept = [each for each in constraints.of_layout(wanted) if each in constraints.of_layout(current)]
     removable = [each for each in kept if each in of_source or (plan.observed.options.refill and each.removal is None)]
-    unfit = _unfit_expressions(plan, removable, _new_rows(readable_decisions(decisions), composed)) if removable else []
+    removable += constraints.of_lengths(plan.observed.listing.layout or Layout(), plan.columns.schema)
+    unfit = _unfit_parts(plan, removable, _new_rows(readable_decisions(decisions), composed)) if removable else []
     wanted = wanted.without([each.constraint.part for each in unfit])
     omitted = [*replacement.omitted, *map(describe_unfit, unfit)]
     keeps_shape = table.has_shape(current, wanted, plan.columns.schema)
@@ -96,7 +100,7 @@ def _new_rows(decisions: Decisions, composed: PackedRows | None) -> DataFrame:
     return rows_to_write(decisions, composed).where("NOT is_removal")
 
 
-def _unfit_expressions(plan: Plan, candidates: Iterable[Constraint], rows: DataFrame) -> list[Violation]:
-    """Return the violations of the `candidates` by these `rows` that may be due to this session's time zone or ANSI mode."""
+def _unfit_parts(plan: Plan, candidates: Iterable[Constraint], rows: DataFrame) -> list[Violation]:
+    """Return the violations of the `candidates` by these `rows` that concern a length, or may be due to this session."""
     found = constraints.violations([*candidates], rows, plan.columns.schema, plan.columns.key)
-    return [each for each in found if each.session_cause]
+    return [each for each in found if each.session_cause or not each.constraint.has_expression]

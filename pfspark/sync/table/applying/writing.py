@@ -200,13 +200,14 @@ def _prepare_table(plan: Plan, table: TableView | None, *, has_writes: bool) -> 
     writes_rows = has_writes or plan.observed.outdated_table is not None  # an outdated table is overwritten
     if table is None or not (plan.may_write and (needs.missing or (needs.preparations and writes_rows))):
         return table
-    schema_changes.alter(table, [*needs.preparations, *schema_changes.statements_for(table, needs.missing)])
+    source = plan.observed.listing.layout or Layout()
+    schema_changes.alter(table, [*needs.preparations, *schema_changes.statements_for(table, needs.missing, source)])
     altered = table.read_again()
     if altered.detail.id != table.detail.id or (needs.missing and columns.lacking(altered.schema, needs.schema)):
         raise TableChangedError
     altered.sync_to_disk()
     if altered.has_column_mapping and not table.has_column_mapping:
-        advise_column_mapping(table.name, plan.observed.listing.layout or Layout())
+        advise_column_mapping(table.name, source)
     return altered
 
 

@@ -6,7 +6,6 @@ the positional names `c0`, `c1`, ... (`value_names`). `key` has the lower-case n
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
@@ -18,7 +17,7 @@ from pfspark.model.command_lines import run_sql
 from pfspark.spark.runtime.quiet_logging import suppress_error_logs
 from pfspark.storage.delta.quoting import column, identifier, literal
 from pfspark.storage.failures import SPARK_ERRORS, is_process_failure
-from pfspark.sync.table.delta import expressions, nested_nulls
+from pfspark.sync.table.delta import expressions, nested_nulls, text_types
 from pfspark.sync.table.delta.details import CONSTRAINT_PREFIX, is_constraint
 from pfspark.sync.table.delta.layouts import Layout, read_layout
 from pfspark.sync.table.delta.names import TableName
@@ -50,7 +49,7 @@ class Constraint(NamedTuple):
     @property
     def has_expression(self) -> bool:
         """Whether it is a CHECK constraint or a generated column."""
-        return self.part is not None and not self.part.startswith("is_required ")
+        return self.part is not None and self.part.startswith(("property ", "generated "))
 
 
 class Violation(NamedTuple):
@@ -68,20 +67,26 @@ class Violation(NamedTuple):
 
 
 def of_table(table: UserTable) -> Iterator[Constraint]:
-    """Yield what a table requires of each row, apart from its generated columns, which only its log shows.
-
-    A CHAR column needs its exact length, because it pads a shorter value.
-    """
+    """Yield what a table requires of each row, apart from its generated columns, which only its log shows."""
     yield from of_layout(Layout(properties=table.detail.properties))
     for field in table.projection.fields:
         value = column(field.name)
         for path, condition, is_in_collection in nested_nulls.requirements(field, value):
             removal = None if is_in_collection else f"ALTER COLUMN {identifier(*path)} DROP NOT NULL"
             yield Constraint(f"the constraint {'.'.join(path)} NOT NULL", condition, removal)
-        if length := re.fullmatch(r"(var)?char\((\d+)\)", declared := columns.declared_type(field)):
-            condition = f"{value} IS NULL OR length({value}) {'<=' if length[1] else '='} {length[2]}"
-            removal = f"ALTER COLUMN {identifier(field.name)} TYPE STRING"
-            yield Constraint(f"the type {declared} of {field.name}", condition, removal)
+        yield from _of_type(field.name, columns.declared_type(field).upper())
+
+
+def of_lengths(layout: Layout, schema: T.StructType) -> Iterator[Constraint]:
+    """Yield the lengths that a layout gives the columns of a portable schema. Some engines write longer values."""
+    for field in (each for each in schema if isinstance(each.dataType, T.StringType)):
+        for each in _of_type(field.name, text_types.sql_type(field.dataType, layout.texts_of(field.name))):
+            yield each._replace(part=f"texts {field.name.lower()}")
+
+
+def _of_type(name: str, sql: str) -> Iterator[Constraint]:
+    if condition := text_types.length_condition(column(name), sql):
+        yield Constraint(f"the type {sql.lower()} of {name}", condition, f"ALTER COLUMN {identifier(name)} TYPE STRING")
 
 
 def of_layout(layout: Layout) -> Iterator[Constraint]:
@@ -147,7 +152,9 @@ def _describe_session(spark: SparkSession) -> str:
 
 
 def describe_unfit(violation: Violation) -> str:
-    """Return a phrase for messages about a constraint that is left out, because this session's settings may violate it."""
+    """Return a phrase for messages about a constraint that is left out, because the replicated rows violate it here."""
+    if not violation.constraint.has_expression:
+        return f"a length that the replicated rows do not have: {violation.finding}"
     return f"an expression that the replicated rows do not satisfy here: {violation.finding}. {violation.session_cause}"
 
 

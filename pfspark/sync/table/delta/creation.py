@@ -8,7 +8,7 @@ from pyspark.sql.types import StructType
 from pfspark.spark.runtime.quiet_logging import suppress_error_logs
 from pfspark.storage.delta.quoting import column, literal, table_properties
 from pfspark.storage.failures import SPARK_ERRORS
-from pfspark.sync.table.delta import schema_changes
+from pfspark.sync.table.delta import schema_changes, text_types
 from pfspark.sync.table.delta.details import CHANGE_FEED, COLUMN_MAPPING, CREATED_BY
 from pfspark.sync.table.delta.layout_changes import COLUMN_DEFAULTS, apply_layout, clustering_clause, first_failure
 from pfspark.sync.table.delta.layouts import Layout
@@ -56,12 +56,15 @@ def _from_richest_to_plainest(layout: Layout) -> list[Layout]:
     # clustering). The `fixed` ones are those that only CREATE TABLE can set.
     parts = layout.parts()
     without_uniform = {key: value for key, value in parts.items() if not key.lower().startswith(f"property {_UNIFORM}")}
-    fixed = {key: value for key, value in parts.items() if key.startswith(("is_required ", "generated "))}
+    fixed = {key: value for key, value in parts.items() if key.startswith(("is_required ", "generated ", "texts "))}
     if layout.partition_columns:
         fixed["arrangement"] = parts["arrangement"]
     not_generated = layout.with_parts({key: value for key, value in fixed.items() if not key.startswith("generated ")})
     without_void = not_generated.model_copy(update={"void_columns": {}})
-    return [layout.with_parts(without_uniform), layout.with_parts(fixed), not_generated, without_void, Layout()]
+    with_plain_strings = without_void.without([key for key in parts if key.startswith("texts ")])
+    return [
+        layout.with_parts(without_uniform), layout.with_parts(fixed), not_generated, without_void, with_plain_strings, Layout(),
+    ]  # fmt: skip
 
 
 def _statement(name: TableName, schema: StructType, layout: Layout, creator: str) -> str:
@@ -94,7 +97,7 @@ def _column_definition(name: str, schema: StructType, of_table: Layout) -> str:
         f"DEFAULT {layout.default}": layout.default,
         f"COMMENT {literal(layout.comment or '')}": layout.comment,
     }
-    kind = columns.sql_type(field.dataType) if field else "VOID"
+    kind = text_types.sql_type(field.dataType, of_table.texts_of(name)) if field else "VOID"
     return " ".join((column(name), kind, *(each for each in clauses if clauses[each])))
 
 

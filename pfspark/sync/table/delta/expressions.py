@@ -60,6 +60,10 @@ _NEVER = ("identifier", "select", "table", "using", "values", "with")
 _QUANTIFIERS = ("all", "any", "some")
 _SESSION_WORDS = re.compile(r"\w*(?:timestamp|unixtime|timezone)\w*|date_(?:format|trunc)|hour|minute|size|cardinality|string")
 """The functions and types with which a result can differ by time zone or ANSI mode, although no column is a TIMESTAMP."""
+_TIME_OR_UUID = re.compile(
+    r"\b(?:(?:current_date|current_timestamp|localtimestamp)\b(?:\s*\(\s*\))?|(?:curdate|now|unix_timestamp|uuid)\s*\(\s*\))",
+    re.IGNORECASE | re.ASCII,
+)
 _TOKEN = re.compile(
     r"""\s*(?:
     (?P<string>[rR]'[^']*(?<!\\)'|'(?:[^'\\]|\\.)*'|"[^"\\]*")
@@ -91,6 +95,15 @@ def is_pure(expression: str, names: Iterable[str]) -> bool:
         _is_allowed(kind, text, before, after, known)
         for (kind, text), before, after in zip(tokens, texts, texts[2:], strict=False)
     )
+
+
+def is_safe_default(expression: str) -> bool:
+    """Return whether an expression computes a value from nothing but literals, the current time and `uuid()`.
+
+    >>> is_safe_default("date_add(current_date(), 7)"), is_safe_default("uuid()"), is_safe_default("current_user()")
+    (True, True, False)
+    """
+    return is_pure(_TIME_OR_UUID.sub("null", expression), ())
 
 
 def uses_only(expression: str, schema: StructType, excluded: Iterable[str]) -> bool:

@@ -17,10 +17,10 @@ from pfspark.errors import RefusedError
 from pfspark.spark.runtime.quiet_logging import suppress_error_logs
 from pfspark.storage.delta.quoting import column, literal, table_properties
 from pfspark.storage.failures import SPARK_ERRORS, is_process_failure, short_cause
-from pfspark.sync.table.delta import schema_changes
+from pfspark.sync.table.delta import schema_changes, text_types
 from pfspark.sync.table.delta.collisions import yielding_to_others
 from pfspark.sync.table.delta.details import APPEND_ONLY, COLUMN_MAPPING, CONSTRAINT_PREFIX, is_constraint
-from pfspark.sync.table.delta.layouts import Layout, not_null_check, read_layout
+from pfspark.sync.table.delta.layouts import Layout, has_not_null_check, not_null_check, read_layout
 from pfspark.sync.table.delta.names import TableName
 from pfspark.sync.table.delta.user_table import UserTable
 from pfspark.sync.table.delta.write_errors import TableChangedError, is_race, storable_cause
@@ -28,7 +28,10 @@ from pfspark.sync.table.rows import columns
 
 logger = logging.getLogger(__name__)
 
-COLUMN_DEFAULTS = {"delta.feature.allowColumnDefaults": "supported"}
+_DEFAULTS_FEATURE = "allowColumnDefaults"
+COLUMN_DEFAULTS = {f"delta.feature.{_DEFAULTS_FEATURE}": "supported"}
+_RETENTIONS = ("delta.deletedFileRetentionDuration", "delta.logRetentionDuration")
+"""Delta compares the two only within one statement, and takes the default for one that the statement does not set."""
 
 
 class LayoutChange(NamedTuple):
@@ -41,6 +44,29 @@ class LayoutChange(NamedTuple):
     subject: str
     clauses: Sequence[str]
     fallback: Sequence[str] = ()
+
+
+class TypeChange(NamedTuple):
+    """A string at the `path` of a column or a nested field, whose `present` type in SQL is not the `wanted` one."""
+
+    path: columns.Path
+    present: str
+    wanted: str
+
+    @property
+    def part(self) -> str:
+        """The key of its column's types in `Layout.parts`."""
+        return f"texts {self.path[0].lower()}"
+
+    @property
+    def subject(self) -> str:
+        """A description of its result."""
+        return f"the type {self.wanted} of {'.'.join(self.path)}"
+
+    @property
+    def is_possible(self) -> bool:
+        """Whether ALTER TABLE can make it."""
+        return text_types.is_widening(self.present, self.wanted)
 
 
 class Omission(NamedTuple):
@@ -98,6 +124,21 @@ def change_layout(table: UserTable, current: Layout, wanted: Layout) -> list[Omi
     return make_changes(table, [*removals(table, current, wanted), *_additions(table, current, wanted)])
 
 
+def type_changes(schema: StructType, current: Layout, wanted: Layout) -> Iterator[TypeChange]:
+    """Yield the strings of a portable schema whose length or collation differs between two layouts."""
+    for (name, *within), _ in text_types.strings(schema):
+        present, new = (each.texts_of(name).get(text_types.key_of(tuple(within)), text_types.PLAIN) for each in (current, wanted))
+        if present != new:
+            yield TypeChange((name, *within), present, new)
+
+
+def needing_a_feature(table: UserTable, current: Layout, wanted: Layout) -> list[LayoutChange]:
+    """Return the changes that would add a table feature. That is for good, and locks out the writers that lack it."""
+    if _DEFAULTS_FEATURE in table.detail.features:
+        return []
+    return [each for each in _additions(table, current, wanted) if each.part.startswith("default ")]
+
+
 def clustering_clause(layout: Layout, schema: StructType) -> str:
     """Return the CLUSTER BY clause of a layout. A name that is no column of `schema` is the dotted path of a nested field."""
     if layout.clusters_automatically:
@@ -109,12 +150,14 @@ def clustering_clause(layout: Layout, schema: StructType) -> str:
 
 
 def removals(table: UserTable, current: Layout, wanted: Layout) -> Iterator[LayoutChange]:
-    """Yield the changes that drop the properties, constraints and defaults that `wanted` lacks.
+    """Yield the changes that drop the properties, constraints and defaults that `wanted` lacks, and that widen strings.
 
     A property or a CHECK constraint whose value differs is dropped too, and `_additions` then sets the new one.
     """
     for name, value in current.properties.items():
         if wanted.properties.get(name) == value or name == COLUMN_MAPPING:  # removing a mapping would rewrite the table
+            continue
+        if name in _RETENTIONS and name in wanted.properties:  # the default that would hold meanwhile may be shorter
             continue
         clause = (
             f"DROP CONSTRAINT {column(name[len(CONSTRAINT_PREFIX) :])}"
@@ -124,17 +167,21 @@ def removals(table: UserTable, current: Layout, wanted: Layout) -> Iterator[Layo
         yield LayoutChange(f"property {name}", f"the removal of {name}", [clause])
     for field in table.projection.fields:
         here, there, altering = current.of_column(field.name), wanted.of_column(field.name), f"ALTER COLUMN {column(field.name)}"
-        if here.is_required and not there.is_required:
-            # A column that is required but nullable has a CHECK constraint in place of NOT NULL.
+        has_stand_in = has_not_null_check(table, field.name)
+        # An identity column counts as required, but may have neither NOT NULL nor its stand-in.
+        if here.is_required and not there.is_required and (has_stand_in or not field.nullable):
             clause = f"DROP CONSTRAINT {not_null_check(field.name)}" if field.nullable else f"{altering} DROP NOT NULL"
             yield LayoutChange(f"is_required {field.name.lower()}", f"the removal of NOT NULL from {field.name}", [clause])
         if here.default and not there.default:
             clause = f"{altering} DROP DEFAULT"
             yield LayoutChange(f"default {field.name.lower()}", f"the removal of the default of {field.name}", [clause])
+    for each in (each for each in type_changes(table.schema, current, wanted) if each.is_possible):
+        yield LayoutChange(each.part, each.subject, [f"ALTER COLUMN {column(*each.path)} TYPE {each.wanted}"])
 
 
 def _additions(table: UserTable, current: Layout, wanted: Layout) -> Iterator[LayoutChange]:
     """Yield the changes that set the properties, constraints, comments, clustering and defaults that differ in `wanted`."""
+    retentions = {name: wanted.properties[name] for name in _RETENTIONS if name in wanted.properties}
     for name, value in sorted(wanted.properties.items()):  # in this order, UniForm follows the properties that it needs
         if current.properties.get(name) == value or (name == COLUMN_MAPPING and table.has_column_mapping):
             continue
@@ -143,7 +190,8 @@ def _additions(table: UserTable, current: Layout, wanted: Layout) -> Iterator[La
             clause = f"ADD CONSTRAINT {column(constraint)} CHECK ({value})"
             yield LayoutChange(f"property {name}", f"the constraint {constraint}", [clause])
         else:
-            yield LayoutChange(f"property {name}", f"the property {name}", [f"SET {table_properties({name: value})}"])
+            together = retentions if name in retentions else {name: value}
+            yield LayoutChange(f"property {name}", f"the property {name}", [f"SET {table_properties(together)}"])
     if (current.comment or "") != (wanted.comment or ""):
         yield LayoutChange("comment", "its comment", [f"SET {table_properties({'comment': wanted.comment or ''})}"])
     if current.parts().get("arrangement") != wanted.parts().get("arrangement") and not wanted.partition_columns:
@@ -181,6 +229,8 @@ def _impossible(table: UserTable, current: Layout, wanted: Layout) -> Iterator[s
     for name, each in wanted.columns.items():
         if each.generated and not current.of_column(name).generated:
             yield f"the expression of the generated column {name} (Delta sets one only when it creates a table)"
+    for change in (each for each in type_changes(table.schema, current, wanted) if not each.is_possible):
+        yield f"{change.subject} (this Spark refuses it)"
 
 
 def make_changes(table: UserTable, changes: Sequence[LayoutChange]) -> list[Omission]:

@@ -6,10 +6,10 @@ from collections.abc import Collection, Iterator, Mapping
 from typing import Any
 
 from pydantic import BaseModel, field_validator
-from pyspark.sql.types import NullType, StructType
+from pyspark.sql.types import NullType, StructField, StructType
 
 from pfspark.sync.records import digest
-from pfspark.sync.table.delta import expressions, log_files
+from pfspark.sync.table.delta import expressions, log_files, text_types
 from pfspark.sync.table.delta.details import CONSTRAINT_PREFIX, is_constraint, is_path_in, replicated_properties
 from pfspark.sync.table.delta.user_table import UserTable
 from pfspark.sync.table.rows import columns
@@ -36,12 +36,18 @@ own use. A copy gets a change feed in any case."""
 
 
 class ColumnLayout(BaseModel, frozen=True):
-    """What a column has besides its type. `default` and `generated` are SQL expressions."""
+    """What a column has besides its portable type. `default` and `generated` are SQL expressions, and `texts` are `TextTypes`."""
 
     comment: str | None = None
     is_required: bool | None = None
     default: str | None = None
     generated: str | None = None
+    texts: dict[str, str] | None = None
+
+    @field_validator("texts")
+    @classmethod
+    def _keep_valid(cls, texts: dict[str, str] | None) -> dict[str, str] | None:
+        return {key: sql for key, sql in sorted((texts or {}).items()) if text_types.is_valid(sql)} or None
 
 
 class Layout(BaseModel, frozen=True):
@@ -73,6 +79,10 @@ class Layout(BaseModel, frozen=True):
         """Return the layout of a column, given its name in any letter case."""
         return self.columns.get(name.lower(), ColumnLayout())
 
+    def texts_of(self, name: str) -> text_types.TextTypes:
+        """Return the lengths and collations of a column."""
+        return self.of_column(name).texts or {}
+
     def column_names(self, schema: StructType) -> list[str]:
         """Return the names of a portable schema, with the void columns in their places."""
         names = [*schema.names]
@@ -85,7 +95,7 @@ class Layout(BaseModel, frozen=True):
         """Flatten the layout into the settings that a user can change one by one, so that two layouts can be compared.
 
         The keys are `arrangement` (partitioning and clustering), `comment`, `property NAME`, and for a column `comment NAME`,
-        `is_required NAME`, `default NAME` and `generated NAME`. Settings without a value are left out.
+        `is_required NAME`, `default NAME`, `generated NAME` and `texts NAME`. Settings without a value are left out.
         """
         arrangement = self.partition_columns, self.clustering_columns, self.clusters_automatically
         if self.clusters_automatically:  # each site then chooses its own columns
@@ -113,7 +123,7 @@ class Layout(BaseModel, frozen=True):
         return {part for part, value in self.digests().items() if digests.get(part) not in (value, _digest(parts[part]))}
 
     def followed(self) -> Layout:
-        """Return only the parts that a copy keeps in step with its source: comments, constraints and defaults."""
+        """Return only the parts that a copy keeps in step with its source: comments, constraints, defaults and text types."""
         return self.without([part for part in self.parts() if not is_followed(part)])
 
     def has_digests(self, digests: Mapping[str, str]) -> bool:
@@ -157,24 +167,19 @@ def _is_portable(name: str) -> bool:
 
 
 def is_followed(part: str) -> bool:
-    """Return whether a copy keeps this one of the `Layout.parts` in step with its source: a comment, constraint or default."""
+    """Return whether a copy keeps this one of the `Layout.parts` in step with its source."""
     kind, _, name = part.partition(" ")
-    return is_constraint(name) if kind == "property" else kind in ("comment", "is_required", "default")
+    return is_constraint(name) if kind == "property" else kind in ("comment", "is_required", "default", "texts")
 
 
 def read_layout(table: UserTable) -> Layout:
-    """Return the layout of a table. An identity column counts as a plain one, because a copy must take the source's values."""
+    """Return the layout of a table.
+
+    An identity column counts as a required plain one: a copy must take the source's values, and cannot generate any.
+    """
     # Only the Delta log shows the expressions of generated columns. `logged` is None if the log's files cannot be read.
     logged, detail, declared = log_files.column_metadata(table), table.detail, table.projection.fields
-    of_columns = {
-        field.name.lower(): ColumnLayout(
-            comment=field.metadata.get("comment") or None,  # a statement removes a comment by making it empty
-            is_required=not field.nullable or CONSTRAINT_PREFIX + not_null_check(field.name) in detail.properties or None,
-            default=field.metadata.get(DEFAULT_EXPRESSION),
-            generated=(logged or {}).get(field.name, {}).get(log_files.GENERATION_EXPRESSION),
-        )
-        for field in declared
-    }
+    of_columns = {each.name.lower(): _column_layout(table, each, (logged or {}).get(each.name, {})) for each in declared}
     stand_ins = CONSTRAINT_PREFIX + NOT_NULL_CHECK
     hides_generation = logged is None and "generatedColumns" in detail.features
     layout = Layout(
@@ -188,6 +193,16 @@ def read_layout(table: UserTable) -> Layout:
         unknown=(*_void_fields(declared), *["any generated columns (the source's catalog hides them)"] * hides_generation),
     )
     return layout if table.name.columns is None else restricted(layout, table.schema, detail.local_columns)
+
+
+def _column_layout(table: UserTable, field: StructField, logged: Mapping[str, Any]) -> ColumnLayout:
+    return ColumnLayout(
+        comment=field.metadata.get("comment") or None,  # a statement removes a comment by making it empty
+        is_required=not field.nullable or has_not_null_check(table, field.name) or log_files.IDENTITY_STEP in logged or None,
+        default=field.metadata.get(DEFAULT_EXPRESSION),
+        generated=logged.get(log_files.GENERATION_EXPRESSION),
+        texts=text_types.of_field(field),
+    )
 
 
 def restricted(layout: Layout, schema: StructType, local: Collection[str]) -> Layout:
@@ -206,6 +221,11 @@ def not_null_check(column: str) -> str:
     return f"{NOT_NULL_CHECK}{digest(column.lower())[:8]}"
 
 
+def has_not_null_check(table: UserTable, column: str) -> bool:
+    """Return whether a constraint stands in for NOT NULL on a column."""
+    return CONSTRAINT_PREFIX + not_null_check(column) in table.detail.properties
+
+
 def _void_fields(declared: StructType) -> Iterator[str]:
     """Yield a description of each nested field of the type VOID, which a copy cannot get."""
     for field in (each for each in declared if not isinstance(each.dataType, NullType)):
@@ -218,7 +238,7 @@ def trusted(layout: Layout, schema: StructType) -> tuple[Layout, list[str]]:
     """Remove from another site's layout what is unsafe to apply here. Return the rest, and descriptions of the omissions.
 
     Delta evaluates constraints, defaults and generated columns with the writer's privileges, so one is kept only if it computes
-    its value from the row alone.
+    its value from the row alone. A default may also use the time or `uuid()`.
     """
     names = [name for name, _ in columns.nested_fields(schema)]
     kept, omitted = {}, [*layout.unknown]
@@ -227,7 +247,7 @@ def trusted(layout: Layout, schema: StructType) -> tuple[Layout, list[str]]:
         subject = {"default": f"the default of {name}", "generated": f"the expression of the generated column {name}"}.get(kind)
         if kind == "property" and is_constraint(name):
             subject = f"the constraint {name[len(CONSTRAINT_PREFIX) :]}"
-        if subject and not expressions.is_pure(value, () if kind == "default" else names):
+        if subject and not (expressions.is_safe_default(value) if kind == "default" else expressions.is_pure(value, names)):
             omitted.append(f"{subject} ({value} does not compute its value from the row alone)")
         else:
             kept[key] = value
@@ -250,6 +270,8 @@ def merged(current: Layout, inherited: Mapping[str, str], source: Layout, schema
     }  # a user may remove one
     changed_here, differing = current.parts_other_than(inherited), current.parts_other_than(source.digests())
     parts |= {key: value for key, value in here.items() if key in changed_here or key not in differing}
+    # A copy that has not been able to follow a type must not look as if its users had changed it.
+    parts |= {key: value for key, value in source.parts().items() if key.startswith("texts ")}
     return _of_columns(source.with_parts(parts), schema)
 
 

@@ -10,15 +10,15 @@ import logging
 from collections.abc import Mapping
 from dataclasses import replace
 
-from pyspark.sql import DataFrame
+from pyspark.sql import Column, DataFrame
 from pyspark.sql import functions as F
 from pyspark.sql.types import StructField, StructType
 
 from pfspark.storage.delta.quoting import literal
 from pfspark.storage.failures import SPARK_ERRORS, is_process_failure, short_cause
-from pfspark.sync.table.delta import constraints, local_columns, schema_changes
+from pfspark.sync.table.delta import constraints, local_columns, schema_changes, text_types
 from pfspark.sync.table.delta.details import CHANGE_FEED, is_path_in
-from pfspark.sync.table.delta.layout_changes import clustering_clause
+from pfspark.sync.table.delta.layout_changes import clustering_clause, type_changes
 from pfspark.sync.table.delta.layouts import Layout
 from pfspark.sync.table.delta.table_writes import explaining_failures, latest_rows
 from pfspark.sync.table.delta.user_table import UserTable
@@ -36,7 +36,7 @@ def has_shape(current: Layout, present: StructType, wanted: Layout, schema: Stru
     """
     # `column_names` also has the VOID columns, which the two schemas leave out.
     has_columns = present == schema and current.column_names(present) == wanted.column_names(schema)
-    return has_columns and _keeps_files_and_expressions(current, wanted)
+    return has_columns and _keeps_fixed_parts(present, current, wanted)
 
 
 def overwrite(table: UserTable, writes: Writes, *, current: Layout, wanted: Layout, expected: Checksum | None) -> None:
@@ -98,10 +98,11 @@ def _failing_unless(table: UserTable, expected: Checksum, message: str) -> DataF
     return checksums.aggregated(hashed).where(f"IF({has_changed}, raise_error({literal(message)}), false)").select()
 
 
-def _keeps_files_and_expressions(current: Layout, wanted: Layout) -> bool:
-    """Return whether the partitioning and the generated columns stay. No ALTER statement can change either."""
+def _keeps_fixed_parts(present: StructType, current: Layout, wanted: Layout) -> bool:
+    """Return whether all stays that no ALTER statement can change: the partitioning, generated columns and most text types."""
+    keeps_types = all(each.is_possible for each in type_changes(present, current, wanted))
     keeps_expressions = all(each.generated in (None, wanted.of_column(name).generated) for name, each in current.columns.items())
-    return keeps_expressions and current.partition_columns == wanted.partition_columns
+    return keeps_types and keeps_expressions and current.partition_columns == wanted.partition_columns
 
 
 def _gains_by_merging(table: UserTable, current: Layout, wanted: Layout, schema: StructType) -> bool:
@@ -113,25 +114,37 @@ def _gains_by_merging(table: UserTable, current: Layout, wanted: Layout, schema:
     has_restrictions = any(each.is_required or each.generated for each in current.columns.values())
     has_much_to_lose = has_restrictions or bool(table.detail.local_columns)  # a layout does not show what these have
     only_adds = all(each in schema.fields for each in table.schema) and current.void_columns.keys() <= wanted.void_columns.keys()
-    return has_much_to_lose and only_adds and _keeps_files_and_expressions(current, wanted)
+    return has_much_to_lose and only_adds and _keeps_fixed_parts(table.schema, current, wanted)
 
 
 def _with_layout(
     table: UserTable, rows: DataFrame, schema: StructType, layout: Layout, local: Mapping[str, StructField]
 ) -> DataFrame:
-    """Rename the columns `c0`, `c1`, ... to their names in `schema`, and add the layout's comments and VOID columns.
+    """Rename the columns `c0`, `c1`, ... to their names in `schema`, and add the layout's text types, comments and VOID columns.
 
     The `local` columns keep their positions among those of the table that stay.
     """
-    values = dict(zip(schema.names, map(F.col, columns.value_names(schema)), strict=True))
-    comments = {name: {"comment": each.comment} for name, each in layout.columns.items() if each.comment}
     names = layout.column_names(schema)
-    selected = [values.get(name, F.lit(None)).alias(name, metadata=comments.get(name.lower(), {})) for name in names]
+    selected = [_declared_column(name, schema, layout) for name in names]
     staying = {each.lower() for each in (*names, *(field.name for field in local.values()))}
     for alias, field in local.items():
         position = [each for each in table.projection.all_fields.names if each.lower() in staying].index(field.name)
         selected.insert(position, local_columns.named(alias, field))
     return rows.select(*selected)
+
+
+def _declared_column(name: str, schema: StructType, layout: Layout) -> Column:
+    """Return a column of the new rows under its name. One that `schema` lacks is a VOID column."""
+    comment, types = layout.of_column(name).comment, layout.texts_of(name)
+    metadata = {"comment": comment} if comment else {}
+    if name not in schema.names:
+        return F.lit(None).alias(name, metadata=metadata)
+    value, kind = F.col(columns.value_names(schema)[schema.names.index(name)]), schema[name].dataType
+    if collations := text_types.collations(types):
+        value = value.cast(text_types.sql_type(kind, collations))
+    if text_types.lengths(types):  # a DataFrame has lengths only in its metadata
+        metadata[columns.LENGTH_METADATA] = text_types.sql_type(kind, types)
+    return value.alias(name, metadata=metadata)
 
 
 def _overwrite_schema(table: UserTable, rows: DataFrame, layout: Layout, options: Mapping[str, str]) -> None:

@@ -45,7 +45,8 @@ class Projection:
 
     @cached_property
     def schema(self) -> StructType:
-        """The portable schema of the `fields`."""
+        """The portable schema of the `fields`. RefusedError is raised if they cannot be replicated."""
+        columns.require_shallow(self.fields)
         return columns.portable(self.fields)
 
     @property

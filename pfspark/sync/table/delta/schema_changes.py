@@ -16,15 +16,17 @@ from pfspark.model.command_lines import run_sql
 from pfspark.spark.runtime.quiet_logging import suppress_error_logs
 from pfspark.storage.delta.quoting import table_properties
 from pfspark.storage.failures import SPARK_ERRORS, error_text, is_process_failure
+from pfspark.sync.table.delta import text_types
 from pfspark.sync.table.delta.collisions import yielding_to_others
 from pfspark.sync.table.delta.details import CHANGE_FEED, COLUMN_MAPPING
+from pfspark.sync.table.delta.layouts import Layout
 from pfspark.sync.table.delta.user_table import UserTable
 from pfspark.sync.table.delta.write_errors import TableChangedError, is_race, storable_cause
 from pfspark.sync.table.rows import columns
 from pfspark.sync.table.rows.columns import Difference
 
 TYPE_WIDENING = "delta.enableTypeWidening"
-_FEED_COLUMNS = {"_change_type", "_commit_version", "_commit_timestamp"}
+_FEED_COLUMNS = {"_change_type", "_commit_version", "_commit_timestamp", "__is_cdc"}
 _NEEDS_COLUMN_MAPPING = re.compile(r"[ ,;{}()\n\t=]")
 _MISSING_FEATURES = re.compile(r"DELTA_FEATURES_REQUIRE_MANUAL_ENABLEMENT.*?feature\(s\): ([\w, -]+)")
 
@@ -70,11 +72,20 @@ def widening_prerequisites(table: UserTable, changes: Iterable[Difference]) -> I
         yield Prerequisite("another site has widened a type", [set_statement(table, TYPE_WIDENING, "true"), *widenings])
 
 
-def statements_for(table: UserTable, changes: Iterable[Difference]) -> list[str]:
-    """Return the statements that widen columns, followed by those that add columns. A void column gets the new one's type."""
+def statements_for(table: UserTable, changes: Iterable[Difference], source: Layout) -> list[str]:
+    """Return the statements that widen columns, followed by those that add columns. A void column gets the new one's type.
+
+    A new column gets the lengths that it has at the `source`, and its collations if the table has the feature for them.
+    """
+    has_collations = any(each.startswith("collations") for each in table.detail.features)
+
+    def declared(change: Difference) -> str:
+        types = source.texts_of(change.path[0])
+        return text_types.sql_type(change.data_type, types if has_collations else text_types.lengths(types), change.path[1:])
+
     void = {(each.name.lower(),) for each in table.projection.fields if isinstance(each.dataType, T.NullType)}
     changes = (each._replace(is_added=False) if tuple(map(str.lower, each.path)) in void else each for each in changes)
-    return [each.statement(table.name.sql) for each in sorted(changes, key=lambda each: each.is_added)]
+    return [each.statement(table.name.sql, declared(each)) for each in sorted(changes, key=lambda each: each.is_added)]
 
 
 def manual_remedy(*statements: str) -> str:

@@ -1,6 +1,6 @@
 """The columns of a replicated table, and how those of different sites are combined.
 
-Names are compared without regard to case and order. Nullability, collations and lengths are local constraints, and do not travel.
+Names are compared without regard to case and order. Nullability, collations and lengths belong to a table's layout instead.
 """
 
 from __future__ import annotations
@@ -18,6 +18,8 @@ INTEGERS = (T.ByteType, T.ShortType, T.IntegerType, T.LongType)
 FLOATS = (T.FloatType, T.DoubleType)
 TEXTS = (T.StringType, T.CharType, T.VarcharType)
 MAX_PRECISION = 38
+MAX_NESTING = 60
+"""The most levels of structs and arrays in a column, where a map counts twice. Arrow allows 64, and a batch needs a few."""
 LENGTH_METADATA = "__CHAR_VARCHAR_TYPE_STRING"
 _GEOSPATIAL_TYPES = ("geometry", "geography")
 """Spark can neither hash nor compare their values. PySpark 4.0 has no classes for them."""
@@ -37,10 +39,10 @@ class Difference(NamedTuple):
     data_type: T.DataType
     is_added: bool
 
-    def statement(self, table: str) -> str:
-        """Return the statement that makes the change."""
+    def statement(self, table: str, declared: str | None = None) -> str:
+        """Return the statement that makes the change. `declared` is the type in SQL, if it has lengths or collations."""
         change = "ADD COLUMN {} {}" if self.is_added else "ALTER COLUMN {} TYPE {}"
-        return f"ALTER TABLE {table} {change.format(column(*self.path), sql_type(self.data_type))}"
+        return f"ALTER TABLE {table} {change.format(column(*self.path), declared or sql_type(self.data_type))}"
 
 
 def field_named(schema: T.StructType, name: str) -> T.StructField | None:
@@ -56,6 +58,23 @@ def portable(schema: T.StructType, path: Path = ()) -> T.StructType:
     """
     stored = (each for each in schema if not isinstance(each.dataType, T.NullType))
     return T.StructType([T.StructField(each.name, portable_type(each.dataType, (*path, each.name))) for each in stored])
+
+
+def require_shallow(schema: T.StructType) -> None:
+    """Raise RefusedError if a column is nested more deeply than a batch can store."""
+    for field in (each for each in schema if _nesting(each.dataType) > MAX_NESTING):
+        raise RefusedError(
+            f"Column {field.name} has {_nesting(field.dataType)} levels of nesting, and at most {MAX_NESTING} can be replicated. "
+            "Keep its inner levels as a VARIANT or as JSON text."
+        )
+
+
+def _nesting(kind: T.DataType) -> int:
+    if isinstance(kind, T.StructType):
+        return 1 + max((_nesting(each.dataType) for each in kind), default=0)
+    if isinstance(kind, T.MapType):
+        return 2 + max(_nesting(kind.keyType), _nesting(kind.valueType))
+    return 1 + _nesting(kind.elementType) if isinstance(kind, T.ArrayType) else 0
 
 
 def portable_type(kind: T.DataType, path: Path = ()) -> T.DataType:

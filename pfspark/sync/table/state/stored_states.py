@@ -17,6 +17,8 @@ from pfspark.sync.table.state.pass_state import State
 
 _STATE = TypeAdapter(State)
 _PARTS = ("table", "folder", "layout", "summary")
+_LAYOUT_VERSION = 2
+"""Rises when a layout gains a part, so that each source compares its layout with the announced one again."""
 
 
 def to_json(state: State) -> str:
@@ -27,7 +29,7 @@ def to_json(state: State) -> str:
         fields |= nested[part]
     notices = state.summary.notices
     fields |= {"notices": [(each.text, each.rows) for each in notices], "notice_kinds": [each.kind for each in notices]}
-    return json.dumps(fields | {"is_intended": state.is_intended}, separators=(",", ":"))
+    return json.dumps(fields | {"is_intended": state.is_intended, "layout_version": _LAYOUT_VERSION}, separators=(",", ":"))
 
 
 def from_json(text: str) -> State:
@@ -50,6 +52,8 @@ def _completed(stored: Mapping[str, Any]) -> dict[str, Any]:
         fields["written"] = stored["commit"]["version"]
     # For a hold whose number of rows was not stored, 0 means unknown.
     fields["rows_before_hold"] = dict.fromkeys(stored.get("held", ()), 0) | stored.get("rows_before_hold", {})
+    if stored.get("layout_version") != _LAYOUT_VERSION:
+        fields["has_unsent_layout"] = stored.get("has_unsent_layout") or None
     if "notice_kinds" not in stored:
         of_rows, of_layout = stored.get("notices", []), stored.get("layout_notices", [])
         fields["notices"] = of_rows + of_layout

@@ -1,0 +1,171 @@
+"""A statement has the same result at a copy as at its source, or fails. Following the source never makes a copy worse."""
+
+import pytest
+from pyspark.errors import PySparkException
+
+from pfspark.sync.table.delta import layouts
+from pfspark.sync.table.delta.layouts import ColumnLayout
+from pfspark.sync.table.rows import columns
+from tests.support.schemas import assert_equal_without_problems
+from tests.support.table_sync import forget_logs
+from tests.tables.test_alter import alter, of_columns
+from tests.tables.test_rebuilds import KEYED, copy_all, numbered
+
+pytestmark = pytest.mark.data_loss
+
+DEFAULTS = "delta.feature.allowColumnDefaults = 'supported'"
+FAILS = "fails"
+TEXTS = "code CHAR(4), short VARCHAR(3), name STRING COLLATE UTF8_LCASE, place STRUCT<zip: CHAR(5), tags: ARRAY<VARCHAR(2)>>"
+TEXT_ROWS = "('AB', 'a', 'anna', ('1', array('x'))), ('CD', 'b', 'ANNA', NULL), ('EF', NULL, 'Bob', NULL)"
+QUERIES = (
+    "SELECT short FROM $t WHERE code = 'AB'",
+    "SELECT code FROM $t WHERE name = 'Anna' ORDER BY code",
+    "SELECT count(*) AS rows FROM $t GROUP BY name ORDER BY rows",
+    "SELECT code FROM $t ORDER BY name, code",
+    "SELECT count(*) FROM $t AS one JOIN $t AS other USING (name)",
+    "SELECT code FROM $t WHERE place.zip = '1'",
+    "INSERT INTO $t (code, short) VALUES ('GH', 'too long')",
+    "INSERT INTO $t (code, place) VALUES ('GH', ('1', array('too long')))",
+)
+
+
+def outcome(table, statement):
+    try:
+        return table.spark.sql(statement.replace("$t", table.name)).collect()
+    except PySparkException:
+        return FAILS
+
+
+def assert_same_outcomes(source, copy, statements):
+    """Return the outcomes."""
+    expected = {each: outcome(source, each) for each in statements}
+    assert {each: outcome(copy, each) for each in statements} == expected
+    return [*expected.values()]
+
+
+def define(table, definitions, *properties):
+    listed = ", ".join(("delta.enableChangeDataFeed = true", *properties))
+    table.sql(f"CREATE TABLE $t ({definitions}) USING delta TBLPROPERTIES ({listed})")
+
+
+def types(table):
+    return {each.name: columns.declared_type(each) for each in table.spark.table(table.name).schema}
+
+
+@pytest.mark.integration
+def test_statements_have_the_same_outcome_at_the_copy(hosts):
+    eu, us = hosts
+    stamps = "at TIMESTAMP DEFAULT current_timestamp(), n INT DEFAULT 7"
+    define(eu["t"], f"{TEXTS}, {stamps}", DEFAULTS, "pfspark.key = 'code'")
+    eu["t"].sql(f"INSERT INTO $t (code, short, name, place) VALUES {TEXT_ROWS}")
+    copy_all(eu, us)
+    assert [each == FAILS for each in assert_same_outcomes(eu["t"], us["t"], QUERIES)] == [False] * 6 + [True] * 2
+    upsert = "MERGE INTO $t AS t USING (SELECT 'AB' AS code, 'new' AS short) AS s ON t.code = rpad(s.code, 4)"
+    us["t"].sql(f"{upsert} WHEN MATCHED THEN UPDATE SET short = s.short", "INSERT INTO $t (code) VALUES ('IJ')")
+    us.replicate(), eu.replicate()
+    assert eu["t"].rows() == us["t"].rows() and (eu.problems, us.problems) == ({}, {})
+    assert outcome(eu["t"], "SELECT count(at), sum(n), max(short) FROM $t") == [(4, 28, "new")]
+
+
+@pytest.mark.exhaustive
+def test_insertion_that_omits_an_identity_column_fails_at_the_copy(hosts):
+    eu, us = hosts
+    define(eu["t"], "id BIGINT GENERATED ALWAYS AS IDENTITY, v STRING")
+    eu["t"].sql("INSERT INTO $t (v) VALUES ('a')")
+    copy_all(eu, us)
+    with pytest.raises(Exception, match="NOT_NULL_CONSTRAINT_VIOLATED"):
+        us["t"].sql("INSERT INTO $t (v) VALUES ('b')")
+
+
+@pytest.mark.exhaustive
+def test_types_follow_alter_statements_and_rebuilds(hosts):
+    eu, us = hosts
+    define(eu["t"], "id INT, short VARCHAR(3), code CHAR(2)", "pfspark.key = 'id'")
+    eu["t"].sql("INSERT INTO $t VALUES (1, 'a', 'a')")
+    copy_all(eu, us)
+    alter(eu["t"], "ALTER COLUMN short TYPE VARCHAR(9)", "ALTER COLUMN code TYPE STRING", "ADD COLUMN added CHAR(3)")
+    eu["t"].sql("INSERT INTO $t VALUES (2, 'longer', 'b', 'b')")
+    assert_equal_without_problems(eu, us)
+    assert types(us["t"]) == types(eu["t"])
+    eu.drop("t"), define(eu["t"], TEXTS, "pfspark.key = 'code'"), eu["t"].sql(f"INSERT INTO $t VALUES {TEXT_ROWS}")
+    assert_equal_without_problems(eu, us)
+    assert_same_outcomes(eu["t"], us["t"], QUERIES)
+
+
+@pytest.mark.exhaustive
+def test_copy_with_plain_strings_is_told_once_and_a_refill_corrects_it(hosts, mend, monkeypatch):
+    """An earlier release has made the copy."""
+    eu, us = hosts
+    define(eu["t"], TEXTS, "pfspark.key = 'code'"), eu["t"].sql(f"INSERT INTO $t VALUES {TEXT_ROWS}")
+    with monkeypatch.context() as patch:
+        patch.setattr(layouts.text_types, "of_field", lambda _: {})
+        patch.setattr("pfspark.sync.table.state.stored_states._LAYOUT_VERSION", None)
+        copy_all(eu, us)
+    eu["t"].sql("INSERT INTO $t (code) VALUES ('KL')"), eu.replicate(), us.replicate()
+    problems = us.problems
+    assert (us.replicate(), us.problems) == ({}, {}) and len(us["t"].rows()) == 4
+    us.problems = problems
+    mend(us, "t", "it lacks the type CHAR(4) of code", "--refill")
+    assert_equal_without_problems(us, eu)
+    assert_same_outcomes(eu["t"], us["t"], QUERIES)
+
+
+@pytest.mark.exhaustive
+def test_length_that_the_source_does_not_keep_stops_no_copy(spark, hosts):
+    eu, us = hosts
+    eu["t"].create(numbered(0, 2, "too long"), KEYED)
+    file = eu["t"].path / "_delta_log" / f"{0:020}.json"
+    plain, limited = (rf"\"metadata\":{{{each}}}}}]" for each in ("", r"\"__CHAR_VARCHAR_TYPE_STRING\":\"varchar(3)\""))
+    file.write_text(file.read_text().replace(plain, limited))
+    for each in file.parent.glob("*crc"):
+        each.unlink()
+    forget_logs(spark)
+    eu.replicate(), us.replicate()
+    assert "violates the type varchar(3) of v" in us.problems["t"] and us["t"].rows() == eu["t"].rows()
+    us.replicate(tables="t", refill=True)
+    assert_equal_without_problems(us, eu)
+
+
+@pytest.mark.exhaustive
+def test_first_default_adds_no_feature_to_the_copy(hosts, mend):
+    eu, us = hosts
+    eu["t"].create(numbered(0, 2), KEYED)
+    copy_all(eu, us)
+    alter(eu["t"], f"SET TBLPROPERTIES ({DEFAULTS})", "ALTER COLUMN v SET DEFAULT 'new'")
+    eu.replicate(), us.replicate()
+    problems = us.problems
+    assert (us.replicate(), us.problems) == ({}, {}) and "allowColumnDefaults" not in us["t"].detail().tableFeatures
+    us.problems = problems
+    mend(us, "t", "needs a table feature")
+    assert of_columns(us["t"], "CURRENT_DEFAULT") == {"v": "'new'"}
+
+
+@pytest.mark.integration
+def test_rebuild_shortens_no_retention_and_a_reserved_name_gets_no_feed(hosts):
+    eu, us = hosts
+
+    def retentions(days):
+        return {f"delta.{each}RetentionDuration": f"interval {days} days" for each in ("deletedFile", "log")}
+
+    rows = "SELECT 1 AS id, 'old' AS __is_cdc"
+    eu["t"].create(rows, {"pfspark.key": "id"} | retentions(60))
+    copy_all(eu, us)
+    eu.rebuild("t", rows, {"pfspark.key": "id"} | retentions(90)), eu.replicate()
+    eu["t"].sql("UPDATE $t SET __is_cdc = 'new'"), eu.replicate(), us.replicate()
+    assert us["t"].rows() == [(1, "new")] and us["t"].detail().properties.items() >= retentions(90).items()
+    assert "delta.enableChangeDataFeed" not in us["t"].detail().properties
+
+
+@pytest.mark.exhaustive
+def test_deepest_column_arrives_and_a_deeper_one_is_refused_by_name(hosts):
+    eu, us = hosts
+    for name, levels in ("deep", columns.MAX_NESTING), ("deeper", columns.MAX_NESTING + 1):
+        eu[name].create(f"SELECT 1 AS id, {'struct(' * levels}1{')' * levels} AS nested", KEYED)
+    eu.replicate(), us.replicate()
+    assert eu.problems.keys() == {"deeper"} and "Column nested has 61 levels" in eu.problems["deeper"]
+    assert us["deep"].rows() == eu["deep"].rows() and us.problems.keys() <= {"deeper"}
+
+
+def test_text_of_another_site_is_no_type():
+    texts = {"": "CHAR(4)", "/a": "STRING COLLATE x) --", "/b": "STRING COLLATE UNICODE_CI", "/c": "INT"}
+    assert ColumnLayout(texts=texts).texts == {"": "CHAR(4)", "/b": "STRING COLLATE UNICODE_CI"}
