@@ -6,12 +6,12 @@ import os
 from pathlib import Path
 from typing import Annotated, Any, Literal
 
-from pydantic import BeforeValidator, ValidationError
+from pydantic import BeforeValidator
 
 from pfspark.config.files.documents import parse_toml
 from pfspark.config.resources import PROJECT_FILE
-from pfspark.config.validation import ConfigModel, error_message, parsed_by
-from pfspark.errors import PfsparkError
+from pfspark.config.validation import ConfigModel, parsed_by
+from pfspark.errors import PfsparkError, UsageError
 from pfspark.model.units import invalid_value
 
 MAX_FILE_BYTES = 2**16
@@ -64,9 +64,9 @@ def apply_project_config() -> None:
     """
     overrides = {name: value for name in Configuration.model_fields if (value := os.environ.get(f"PFSPARK_{name.upper()}"))}
     try:
-        settings = Configuration.model_validate(_read_file() | overrides).model_dump(exclude_none=True)
-    except ValidationError as error:
-        text = error_message(error)
+        settings = Configuration.read(_read_file() | overrides).model_dump(exclude_none=True)
+    except UsageError as error:
+        text = str(error)
         name = text.partition(":")[0]
         variable = f"PFSPARK_{name.upper()}"
         message = variable + text.removeprefix(name) if os.environ.get(variable) else f"{PROJECT_FILE}: {text}"

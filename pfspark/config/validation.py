@@ -62,7 +62,8 @@ class ConfigModel(BaseModel):
         try:
             return cls.model_validate(data, context=context)
         except ValidationError as error:
-            raise UsageError(error_message(error)) from None
+            [detail] = error.errors()
+            raise UsageError(detail["ctx"]["message"]) from None
 
     @classmethod
     def known_keys(cls) -> list[str]:
@@ -104,12 +105,6 @@ class ConfigModel(BaseModel):
             case other:
                 message = f"Invalid value {short_repr(data)}. Use {_EXPECTED[other]}."
         return ": ".join([*location, message])
-
-
-def error_message(error: ValidationError) -> str:
-    """Return the message of a `ConfigModel` validation error."""
-    [detail] = error.errors()
-    return str(detail["ctx"]["message"])
 
 
 def parsed_by(parser: Parser) -> PlainValidator:

@@ -11,7 +11,7 @@ from typing import Any
 from pfspark.config.files import grammar, values
 from pfspark.config.files.topology import parse_links
 from pfspark.config.policy import differences, expand_groups, override
-from pfspark.errors import ProfileError, ScenarioError, UsageError
+from pfspark.errors import UsageError
 from pfspark.sim import steps
 from pfspark.sim.scenario import Fault, Scenario, faults_of, profile_named
 from pfspark.sim.steps import FolderRef, Step
@@ -39,10 +39,8 @@ class Baseline:
 
 def validate_change(document: Mapping[str, Any], file: str) -> None:
     """Raise ScenarioError if the document is not a well-formed change file, for example if `policy` is a number."""
-    try:
+    with values.errors_of_file(file):
         grammar.Change.read(dict(document))
-    except UsageError as error:
-        raise ScenarioError(f"{file}: {error}") from None
 
 
 def build_variant(baseline: Baseline, document: Mapping[str, Any], file: str, conf_folder: Path) -> Scenario:
@@ -53,10 +51,8 @@ def build_variant(baseline: Baseline, document: Mapping[str, Any], file: str, co
     Raises:
         ScenarioError: If the change cannot be simulated.
     """
-    try:
+    with values.errors_of_file(file):
         return _build_variant(baseline, document, file, conf_folder)
-    except (UsageError, ProfileError) as error:
-        raise ScenarioError(f"{file}: {error}") from None
 
 
 def _build_variant(baseline: Baseline, document: Mapping[str, Any], file: str, conf_folder: Path) -> Scenario:

@@ -21,7 +21,7 @@ from pfspark.config.files.documents import parse_toml, text_of
 from pfspark.config.files.properties import DEFAULT_SITE
 from pfspark.config.files.topology import Link, folders_by_path, parse_links, parse_stores
 from pfspark.config.policy import DEFAULT_PROFILE, Policy, load_profile, override
-from pfspark.errors import ProfileError, ScenarioError, UsageError
+from pfspark.errors import ScenarioError, UsageError
 from pfspark.model.units import invalid_value
 from pfspark.sim import steps
 from pfspark.sim.steps import Step
@@ -149,10 +149,8 @@ def _files(path: Path) -> list[Path]:
 def parse(text: str, file: str, conf_folder: Path) -> Scenario:
     """Parse a scenario, or raise ScenarioError if it is invalid. `file` is used in error messages."""
     document = parse_toml(text, file)
-    try:
+    with values.errors_of_file(file):
         return _build_scenario(document, file, conf_folder)
-    except (UsageError, ProfileError) as error:
-        raise ScenarioError(f"{file}: {error}") from None
 
 
 # --- parsing ----------------------------------------------------------------------------------------------------------

@@ -204,18 +204,14 @@ class DeclaredFolder(FolderProperties):
 # --- steps ------------------------------------------------------------------------------------------------------------
 
 
-class Command(ConfigModel):
-    """The arguments of a step's command."""
+class StoreCommand(ConfigModel):
+    """The arguments of a step's command that runs at one store."""
+
+    store: StoreName
 
     def args(self) -> dict[str, Any]:
         """Return the arguments in the form that `sim.steps.Step` stores."""
         return dict(self)
-
-
-class StoreCommand(Command):
-    """A command that runs at one store."""
-
-    store: StoreName
 
 
 class FolderCommand(StoreCommand):
@@ -341,7 +337,7 @@ class Step(ConfigModel):
         """Return the arguments of each specified command, by command name."""
         specified = {command: value for command, value in self.specified().items() if command != "at"}
         return {
-            command: value.args() if isinstance(value, Command) else _plain_args(command, value)
+            command: value.args() if isinstance(value, StoreCommand) else _plain_args(command, value)
             for command, value in specified.items()
         }
 

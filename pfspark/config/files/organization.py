@@ -15,7 +15,6 @@ from pfspark.config.files.properties import encode_properties, encode_schedule
 from pfspark.config.files.schemas import parse_schemas
 from pfspark.config.files.topology import folders_by_path, parse_hosts, parse_links, parse_stores
 from pfspark.config.schema_specs import SchemaSpec
-from pfspark.errors import ProfileError, ScenarioError, UsageError
 
 SCENARIO_KEYS = ("end", "interval", "seed", "faults", "steps")
 """Top-level keys that only apply to running a scenario and are ignored in an organization file."""
@@ -72,10 +71,8 @@ def read(document: Mapping[str, Any], file: str, stores: Mapping[str, str]) -> O
     Raises:
         ScenarioError: If the document is invalid.
     """
-    try:
+    with values.errors_of_file(file):
         return _parse(document, file, stores)
-    except (UsageError, ProfileError) as error:
-        raise ScenarioError(f"{file}: {error}") from None
 
 
 def _parse(document: Mapping[str, Any], file: str, stores: Mapping[str, str]) -> OrganizationSpec:

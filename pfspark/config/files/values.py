@@ -13,7 +13,7 @@ from typing import Any
 
 from pfspark import cntext
 from pfspark.config.schedules import parse_schedule
-from pfspark.errors import CnSetError, UsageError
+from pfspark.errors import CnSetError, ProfileError, ScenarioError, UsageError
 from pfspark.model.constants import BIGINT_LIMIT, HIERARCHY, MAX_FOLDER_DEPTH, MAX_TIME, PRIORITIES
 from pfspark.model.paths import MAX_NAME_LENGTH, slash_path
 from pfspark.model.units import CENTURY, did_you_mean, invalid_value, parse_duration, parse_time, short_repr, unknown_name
@@ -31,6 +31,15 @@ def error_context(location: str) -> Iterator[None]:
         yield
     except UsageError as error:
         raise UsageError(f"{location}: {error}") from None
+
+
+@contextmanager
+def errors_of_file(file: str) -> Iterator[None]:
+    """Report an invalid value or profile in the block as a ScenarioError that names `file`."""
+    try:
+        yield
+    except (UsageError, ProfileError) as error:
+        raise ScenarioError(f"{file}: {error}") from None
 
 
 def non_blank(value: object) -> str:
