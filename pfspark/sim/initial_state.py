@@ -54,27 +54,30 @@ def build(scenario: Scenario) -> dict[str, list[Row]]:
     Every store knows all folders and replica lists, and every replica has its folder's initial changes (`Folder.holds`).
     """
     rows: dict[str, list[Row]] = defaultdict(list)
-    names = [store.name for store in scenario.stores]
-    rows["stores"] = [_store(scenario, store) for store in scenario.stores]
-    rows["links"] = links(scenario)
-    rows["replicas"] = [_replica(scenario, name, HIERARCHY, 1) for name in names]
-    hierarchy_cnset: cntext.CnSet = {names[0]: ((1, len(scenario.folders)),)} if scenario.folders else {}
-    rows["state"] += _converged_state(scenario, HIERARCHY, {name: 1 for name in names}, hierarchy_cnset)
-    ids = {folder.path: f"{names[0]}:{cn}" for cn, folder in enumerate(scenario.folders, 1)}
-    creations = [_folder_creation(scenario, folder, cn, ids) for cn, folder in enumerate(scenario.folders, 1)]
-    rows["changes"] = [*creations]
-    for folder in scenario.folders:
-        for name, new_rows in _replica_rows(scenario, folder, ids[folder.path]):
-            rows[name] += new_rows
-    for viewing_store in names:
-        for name, new_rows in _hierarchy_rows(scenario, viewing_store, creations):
-            rows[name] += new_rows
+    for name, new_rows in _initial_rows(scenario):
+        rows[name] += ({"org": scenario.name, **row} for row in new_rows)
     return rows
 
 
-def _store(scenario: Scenario, store: Store) -> Row:
+def _initial_rows(scenario: Scenario) -> Iterator[tuple[str, Iterable[Row]]]:
+    """Yield the initial state as (view, rows) pairs. The rows may lack `org`."""
+    names = [store.name for store in scenario.stores]
+    yield "stores", map(_store, scenario.stores)
+    yield "links", links(scenario)
+    yield "replicas", [_replica(scenario, name, HIERARCHY, 1) for name in names]
+    hierarchy_cnset: cntext.CnSet = {names[0]: ((1, len(scenario.folders)),)} if scenario.folders else {}
+    yield "state", _converged_state(HIERARCHY, {name: 1 for name in names}, hierarchy_cnset)
+    ids = {folder.path: f"{names[0]}:{cn}" for cn, folder in enumerate(scenario.folders, 1)}
+    creations = [_folder_creation(scenario, folder, cn, ids) for cn, folder in enumerate(scenario.folders, 1)]
+    yield "changes", creations
+    for folder in scenario.folders:
+        yield from _replica_rows(scenario, folder, ids[folder.path])
+    for viewing_store in names:
+        yield from _hierarchy_rows(scenario, viewing_store, creations)
+
+
+def _store(store: Store) -> Row:
     return {
-        "org": scenario.name,
         "store": store.name,
         "site": store.site,
         "version": store.version,
@@ -107,7 +110,7 @@ def _replica_rows(scenario: Scenario, folder: Folder, folder_id: str) -> Iterato
         store: max([1, *(incarnation for name, incarnation in origins if name == store)]) for store in folder.replicas
     }
     yield "replicas", [_replica(scenario, store, folder_id, incarnation) for store, incarnation in incarnations.items()]
-    yield "state", _converged_state(scenario, folder_id, incarnations, folder.holds)
+    yield "state", _converged_state(folder_id, incarnations, folder.holds)
     yield "changes", _initial_items(scenario, folder_id, folder.holds)
     if folder.properties.get("age_limit", scenario.policy.age_limit):
         yield "agenda", [_expiry_task(scenario, store, folder_id) for store in folder.replicas]
@@ -116,7 +119,7 @@ def _replica_rows(scenario: Scenario, folder: Folder, folder_id: str) -> Iterato
 def _hierarchy_rows(scenario: Scenario, viewing_store: str, creations: list[Row]) -> Iterator[tuple[str, Iterable[Row]]]:
     """Yield one store's view of the hierarchy and replica lists, as (view, rows) pairs."""
     for change in creations:
-        key = {"org": scenario.name, "store": viewing_store, "folder": change["object"]}
+        key = {"store": viewing_store, "folder": change["object"]}
         properties = {each["name"]: each["value"] for each in change["properties"]}
         lists = {
             name.removeprefix(REPLICA_PREFIX): value for name, value in properties.items() if name.startswith(REPLICA_PREFIX)
@@ -128,37 +131,22 @@ def _hierarchy_rows(scenario: Scenario, viewing_store: str, creations: list[Row]
         yield "folder_properties", [{**key, "property": p["name"], "value": p["value"], "stamp": p["stamp"]} for p in stamped]
         yield "hierarchy", [{**key, "parent": properties[PARENT], "dead": False}]
         yield "replica_lists", [{**key, "peer": peer, "listing": listing} for peer, listing in lists.items()]
-    hierarchy_entry = {"org": scenario.name, "store": viewing_store, "folder": HIERARCHY, "listing": str(Listing.LISTED)}
+    hierarchy_entry = {"store": viewing_store, "folder": HIERARCHY, "listing": str(Listing.LISTED)}
     yield "replica_lists", [{**hierarchy_entry, "peer": store.name} for store in scenario.stores]
 
 
 def _replica(scenario: Scenario, store: str, folder: str, incarnation: int) -> Row:
-    return {
-        "org": scenario.name,
-        "store": store,
-        "folder": folder,
-        "life": incarnation,
-        "standing": str(ReplicaStatus.ACTIVE),
-        "at": scenario.start,
-    }
+    return {"store": store, "folder": folder, "life": incarnation, "standing": str(ReplicaStatus.ACTIVE), "at": scenario.start}
 
 
 def _expiry_task(scenario: Scenario, store: str, folder: str) -> Row:
     """Return the first nightly expiry task of a replica whose folder has an age limit."""
     tonight = datetime.combine(scenario.start.date(), scenario.policy.maintenance_at, scenario.start.tzinfo)
     due = tonight if tonight >= scenario.start else tonight + timedelta(days=1)
-    return {
-        "org": scenario.name,
-        "store": store,
-        "folder": folder,
-        "why": str(TaskKind.EXPIRE),
-        "peer": "",
-        "attempt": 0,
-        "due": due,
-    }
+    return {"store": store, "folder": folder, "why": str(TaskKind.EXPIRE), "peer": "", "attempt": 0, "due": due}
 
 
-def _converged_state(scenario: Scenario, folder: str, incarnations: dict[str, int], applied: cntext.CnSet) -> Iterator[Row]:
+def _converged_state(folder: str, incarnations: dict[str, int], applied: cntext.CnSet) -> Iterator[Row]:
     """Yield the `state` rows of a converged folder.
 
     Every replica has applied `applied`, has sent its own changes, and knows that its peers have applied the same set.
@@ -169,7 +157,6 @@ def _converged_state(scenario: Scenario, folder: str, incarnations: dict[str, in
         for origin, spans in ranges.items():
             for low, high in spans:
                 yield {
-                    "org": scenario.name,
                     "store": store,
                     "folder": folder,
                     "entry": str(entry),
@@ -196,7 +183,6 @@ def _folder_creation(scenario: Scenario, folder: Folder, cn: int, ids: dict[str,
     listed = {f"{REPLICA_PREFIX}{store}": str(Listing.LISTED) for store in folder.replicas}
     properties = {NAME: name, PARENT: ids.get(parent, ROOT), **listed, **encode_properties(folder.properties)}
     return {
-        "org": scenario.name,
         "folder": HIERARCHY,
         "origin": origin,
         "cn": cn,
@@ -216,7 +202,6 @@ def _initial_items(scenario: Scenario, folder: str, holds: cntext.CnSet) -> Iter
             for cn in range(low, high + 1):
                 item = f"{origin}:{cn}"
                 yield {
-                    "org": scenario.name,
                     "folder": folder,
                     "origin": origin,
                     "cn": cn,
@@ -245,7 +230,7 @@ def _step_edits(scenario: Scenario, step: Step) -> Iterator[Row]:
         "edit_id": edit_id(scenario, step.number),
         "store": args["store"],
         "at": step.at,
-        "place": step.number,
+        "place": edit_position(step.number),
         "action": str(EDIT_ACTIONS[step.verb]),
         "folder": resolve_folder(scenario, args.get("folder_ref")),
         "properties": _edit_properties(scenario, step),
@@ -265,11 +250,11 @@ def _step_edits(scenario: Scenario, step: Step) -> Iterator[Row]:
             item_id = f"@{edit_id(scenario, item)}" if isinstance(item, int) else item
             made_by = STEP_BASE.fullmatch(args.get("base") or "")
             base = f"@{edit_id(scenario, int(made_by[1]))}" if made_by else args.get("base")
-            yield {**row, "place": edit_position(step.number), "item": item_id, "size": args.get("size", 0), "base": base}
+            yield {**row, "item": item_id, "size": args.get("size", 0), "base": base}
         case "upsert" | "delete_by_name":
-            yield {**row, "place": edit_position(step.number), "name": args["name"], "size": args.get("size", 0)}
+            yield {**row, "name": args["name"], "size": args.get("size", 0)}
         case _:
-            yield {**row, "place": edit_position(step.number)}
+            yield row
 
 
 def edit_id(scenario: Scenario, step: int, item_number: int = 1) -> str:
