@@ -104,7 +104,7 @@ def undelete(
             store, folder, item, point, batch, recursive=recursive, dry_run=dry_run, org=org, at=at, per_item=report
         )
     if json:
-        screen.print_counts("undelete", counts)
+        screen.print_json({"kind": "undelete", **counts})
     else:
         failed = f" Cannot restore {counted(counts['unkept'], 'item')} (listed above)." if counts["unkept"] else ""
         screen.print_line(f"{'Would undelete' if dry_run else 'Undeleted'} {counted(counts['undeleted'], 'item')}.{failed}")
@@ -175,7 +175,7 @@ def import_mail(
     if dry_run:
         _show_folders(folders, json=json)
     if json:
-        screen.print_counts("import", counts)
+        screen.print_json({"kind": "import", **counts})
     else:
         screen.print_line(_import_summary(counts, list(folders), len(found.ignored), dry_run=dry_run))
     if counts["unkept"]:
@@ -204,7 +204,7 @@ def _import_files(
             directory, store, folder, org=org, at=at, dry_run=dry_run, left_out=_report_skipped, per_file=report, **choices
         )
     if json:
-        screen.print_counts("import", counts)
+        screen.print_json({"kind": "import", **counts})
     else:
         screen.print_line(_files_summary(counts, folder, dry_run=dry_run))
     if counts["unkept"]:

@@ -165,7 +165,7 @@ def maintain(
     with options.open_lake(lake, "compacting", scans_lake=True) as opened:
         removed = opened.maintain(at, _note_if_skipped, history=retained)
     if json:
-        screen.print_counts("maintain", removed)
+        screen.print_json({"kind": "maintain", **removed})
     else:
         screen.print_line(_maintenance_summary(removed))
 

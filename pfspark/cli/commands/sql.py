@@ -35,18 +35,9 @@ def sql(
 
     Run `pfspark docs time-travel` for the tables and views. --org selects the clock for --as-of and does not filter rows.
     """
-    when, form = options.round_or_time(as_of), requested_format(json=json)
+    when, form = options.round_or_time(as_of), screen.requested_format(json=json)
     with options.open_lake(lake, "running the query", scans_lake=True) as opened:
         print_rows(opened, opened.sql(query, when, org=org), form)
-
-
-def requested_format(*, json: bool) -> Format | None:
-    """Return the format that --format or --json selects, or None for a table. Raise UsageError if it cannot be used."""
-    form = screen.FORMAT.get() or (Format.JSON if json else None)
-    if json and form != Format.JSON:
-        raise UsageError(f"Cannot combine --json with --format {form}. Use only one.")
-    file_formats.check_output(form)
-    return form
 
 
 def print_rows(lake: Lake, result: DataFrame, form: Format | None) -> None:

@@ -10,7 +10,6 @@ import typer
 
 from pfspark.cli import options
 from pfspark.cli.commands.replicate import PANEL
-from pfspark.cli.commands.sql import requested_format
 from pfspark.cli.conflicts import report_settlement, show_conflicts
 from pfspark.cli.output import progress, screen
 from pfspark.cli.output.file_formats import Format
@@ -133,7 +132,8 @@ def conflicts(
     A later change of the row also settles its conflict.
     """
     earlier = context.obj
-    form, org = requested_format(json=json or "json" in earlier), options.on_command_line(context, "org") or earlier.get("org")
+    form = screen.requested_format(json=json or "json" in earlier)
+    org = options.on_command_line(context, "org") or earlier.get("org")
     if where is not None and not (keep and table):
         raise UsageError("--where selects the conflicts to settle. Name their table, and add --keep winner or --keep loser.")
     if table is None and form not in (None, Format.JSON):

@@ -11,7 +11,6 @@ from itertools import chain, islice
 from typing import TYPE_CHECKING, Any
 
 from pfspark.config.escaping import terminal_safe
-from pfspark.errors import UsageError
 from pfspark.model.output_schemas import RECORD_SCHEMAS
 
 if TYPE_CHECKING:
@@ -35,11 +34,7 @@ def write(records: Iterable[Mapping[str, Any]], form: Format, kind: str) -> bool
 
     An empty result still has its columns. CSV has a header row and encodes lists and maps as JSON. Text that a spreadsheet would
     evaluate as a formula is prefixed with `'`.
-
-    Raises:
-        UsageError: If Parquet would be written to a terminal.
     """
-    check_output(form)
     rows = iter(records)
     first = list(islice(rows, 1))
     if form == Format.CSV:
@@ -48,12 +43,6 @@ def write(records: Iterable[Mapping[str, Any]], form: Format, kind: str) -> bool
     else:
         _parquet(chain(first, rows), kind)
     return bool(first)
-
-
-def check_output(form: Format | None) -> None:
-    """Raise UsageError if a binary format would be written to a terminal."""
-    if form == Format.PARQUET and sys.stdout.isatty():
-        raise UsageError("Cannot write Parquet to a terminal. Redirect the output, for example with > result.parquet.")
 
 
 def write_parquet(pages: Iterator[pa.Table]) -> None:

@@ -49,7 +49,7 @@ class Narrator:
         if self._narrate:
             screen.print_line((f"{at:%Y-%m-%d %H:%M}", "dim"), f"  {counted(counts['posted'], 'email')} imported at {store}")
         else:
-            screen.print_counts("import", counts)
+            screen.print_json({"kind": "import", **counts})
 
     def print_export(self, mails: int, target: Path, size: int) -> None:
         """Print the result of an export that was verified against the imported file of `size` bytes."""
@@ -57,7 +57,7 @@ class Narrator:
             screen.print_line(f"Exported {counted(mails, 'email')} to {target}")
             screen.print_line((f"All {size:,} bytes equal the imported file.", "green"))
         else:
-            screen.print_counts("export", {"mails": mails, "target": str(target.absolute()), "skipped_folders": 0})
+            screen.print_json({"kind": "export", "mails": mails, "target": str(target.absolute()), "skipped_folders": 0})
 
     def remark(self, text: str) -> None:
         """Print a line about something for which there is no record."""

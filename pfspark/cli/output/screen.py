@@ -154,6 +154,16 @@ def print_table(columns: Sequence[str], rows: Iterable[Sequence[formatting.Part]
     show(rich_table)
 
 
+def requested_format(*, json: bool) -> Format | None:
+    """Return the format that --format or --json selects, or None for a table. Raise UsageError if it cannot be used."""
+    form = FORMAT.get() or (Format.JSON if json else None)
+    if json and form != Format.JSON:
+        raise UsageError(f"Cannot combine --json with --format {form}. Use only one.")
+    if form == Format.PARQUET and sys.stdout.isatty():
+        raise UsageError("Cannot write Parquet to a terminal. Redirect the output, for example with > result.parquet.")
+    return form
+
+
 def print_records(
     records: Iterable[JsonRecord], *, json: bool, show_orgs: bool = False, empty_message: str = "", kind: str = ""
 ) -> None:
@@ -166,10 +176,8 @@ def print_records(
         empty_message: Message for stderr if there are no records.
         kind: Kind of the records. Required for CSV and Parquet.
     """
-    form = FORMAT.get()
-    if json and form not in (None, Format.JSON):
-        raise UsageError(f"Cannot combine --json with --format {form}. Use only one.")
-    if json or form == Format.JSON:
+    form = requested_format(json=json)
+    if form == Format.JSON:
         for record in records:
             print_json(record)
         return
@@ -296,11 +304,6 @@ def _format_counts(amounts: Mapping[str, int] | None) -> str:
     """Format counts with their units, omitting zeros."""
     nonzero = {name: amount for name, amount in (amounts or {}).items() if amount}
     return ", ".join(f"{amount:,} {name.removesuffix('s') if amount == 1 else name}" for name, amount in nonzero.items())
-
-
-def print_counts(kind: str, totals: Mapping[str, Any]) -> None:
-    """Print the counts that summarize an operation, as a JSON record."""
-    print_json({"kind": kind, **totals})
 
 
 def print_edit_id(edit: str, *, json: bool) -> None:
