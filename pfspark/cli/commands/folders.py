@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import TYPE_CHECKING, Annotated
 
 import typer
 
@@ -16,9 +16,7 @@ from pfspark.errors import PfsparkError
 from pfspark.model.units import counted, parse_duration
 
 if TYPE_CHECKING:
-    from pfspark.lake import Lake
     from pfspark.lake.replicas import ReplicaChanges
-    from pfspark.replication.round_result import RoundResult
 
 PANEL = "Folders and items"
 
@@ -210,11 +208,9 @@ def move_replica(
         def run_rounds(awaited: str = "") -> int:
             if awaited:
                 screen.note((f"running rounds, waiting for {awaited}", "dim"))
-            refused: list[dict[str, Any]] = []
-            count = opened.run(
-                until_quiet=True, progress=lambda round_result: refused.extend(_report_round(opened, round_result))
-            )
-            screen.print_refusals(refused)
+            printer = rounds.RoundPrinter(opened, json=False)
+            count = opened.run(until_quiet=True, progress=printer.print_briefly)
+            printer.print_refusals()
             return count
 
         def run_or_fail(awaited: str) -> None:
@@ -231,13 +227,6 @@ def move_replica(
             run_rounds()
             check_accepted(opened._context, *edits, org=org)
     _report(result, json=json)
-
-
-def _report_round(lake: Lake, result: RoundResult) -> list[dict[str, Any]]:
-    from pfspark.lake.rounds import round_records
-
-    rounds.print_summary(result)
-    return rounds.refused_edits(round_records(lake._context, result))
 
 
 @replica.command("remove")

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack
 from datetime import datetime, timedelta
 from typing import TYPE_CHECKING, Annotated, Any
@@ -23,6 +23,7 @@ if TYPE_CHECKING:
     from pfspark.replication.round_result import RoundResult
 
 PANEL = "Rounds"
+MAX_LISTED_REFUSALS = 10
 
 commands = typer.Typer()
 
@@ -217,39 +218,41 @@ class RoundPrinter:
 
     def print_round(self, result: RoundResult) -> int:
         """Print a round's refusals, messages and row counts. Return the number of edits that it refused."""
-        from pfspark.lake.rounds import round_records
-
         earlier = self._refused
-        records = map(self._track_refusal, round_records(self._lake._context, result))
-        screen.print_records(records, json=self._json, show_orgs=len(result.turns) > 1)
+        screen.print_records(self._records(result), json=self._json, show_orgs=len(result.turns) > 1)
         if self._json:
             screen.print_round_json("played" if result.round else "dry run" if result.turns else "idle", result)
         else:
-            print_summary(result)
+            _print_summary(result)
         return self._refused - earlier
 
+    def print_briefly(self, result: RoundResult) -> None:
+        """Print only a round's row counts."""
+        _print_summary(result)
+        for _ in self._records(result):  # counts the refusals
+            pass
+
     def print_refusals(self) -> None:
-        """Summarize the refused edits of all rounds so far."""
-        screen.print_refusals(self._samples, self._refused)
+        """Summarize the refused edits of all rounds so far on stderr."""
+        if self._refused:
+            screen.note((f"{counted(self._refused, 'edit')} refused:", "yellow"))
+        for record in self._samples:
+            screen.note("  ", *formatting.refused(record))
+        if others := self._refused - len(self._samples):
+            screen.note(f"  and {counted(others, 'other')}")
 
-    def _track_refusal(self, record: dict[str, Any]) -> dict[str, Any]:
-        if _is_refused_edit(record):
-            self._refused += 1
-            if self._refused <= screen.MAX_LISTED_REFUSALS:
-                self._samples.append(record)
-        return record
+    def _records(self, result: RoundResult) -> Iterator[dict[str, Any]]:
+        from pfspark.lake.rounds import round_records
+
+        for record in round_records(self._lake._context, result):
+            if record["kind"] == "refused" and record["what"] == "edit":
+                self._refused += 1
+                if self._refused <= MAX_LISTED_REFUSALS:
+                    self._samples.append(record)
+            yield record
 
 
-def _is_refused_edit(record: Mapping[str, Any]) -> bool:
-    return bool(record["kind"] == "refused" and record["what"] == "edit")
-
-
-def refused_edits(records: Iterable[dict[str, Any]]) -> list[dict[str, Any]]:
-    """Return the refused edits among a round's records."""
-    return list(filter(_is_refused_edit, records))
-
-
-def print_summary(result: RoundResult) -> None:
+def _print_summary(result: RoundResult) -> None:
     """Print a round's number, time and row counts on stderr."""
     if not result.turns:
         screen.note("nothing to do")

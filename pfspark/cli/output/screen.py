@@ -19,7 +19,6 @@ from pfspark.config.escaping import terminal_safe
 from pfspark.errors import UsageError
 from pfspark.model.command_lines import split_remedies
 from pfspark.model.output_schemas import JsonRecord
-from pfspark.model.units import counted
 
 if TYPE_CHECKING:
     from rich.console import Console, RenderableType
@@ -34,7 +33,6 @@ REDIRECTED_WIDTH = 160  # columns when the output is not a terminal
 PARAGRAPH_WIDTH = 100
 BLOCK_ROWS = 500  # rows per header, so that a long table starts printing at once and repeats its header
 LONG_TABLE_ROWS = 50  # rows above which a table uses the faster layout
-MAX_LISTED_REFUSALS = 10
 
 _has_timestamps = False
 
@@ -312,17 +310,6 @@ def print_edit_id(edit: str, *, json: bool) -> None:
         print_json({"kind": "edit", "edit": edit})
     else:
         print_line("edit ", (edit, "dim"))
-
-
-def print_refusals(refused: Sequence[JsonRecord], total: int | None = None) -> None:
-    """Summarize refused edits on stderr. Pass their `total` if `refused` has only the first `MAX_LISTED_REFUSALS`."""
-    count = len(refused) if total is None else total
-    if count:
-        note((f"{counted(count, 'edit')} refused:", "yellow"))
-    for record in refused[:MAX_LISTED_REFUSALS]:
-        note("  ", *formatting.refused(record))
-    if count > MAX_LISTED_REFUSALS:
-        note(f"  and {counted(count - MAX_LISTED_REFUSALS, 'other')}")
 
 
 def print_round_json(outcome: str, result: RoundResult) -> None:
