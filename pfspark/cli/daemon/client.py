@@ -176,8 +176,10 @@ def _request(socket_path: Path, action: str) -> Message | None:
     channel = _open_channel(socket_path)
     if channel is None:
         return None
-    with contextlib.closing(channel.connection):
-        return _exchange(channel, {"ask": action})
+    with contextlib.closing(channel.connection), contextlib.suppress(OSError):
+        channel.send({"ask": action})
+        return channel.receive()
+    return None
 
 
 def wait_for(pid: int) -> None:
@@ -207,13 +209,6 @@ def _open_channel(socket_path: Path) -> Channel | None:
         connection.close()
         return None
     return channel
-
-
-def _exchange(channel: Channel, message: Message) -> Message | None:
-    with contextlib.suppress(OSError):
-        channel.send(message)
-        return channel.receive()
-    return None
 
 
 def _start_daemon(socket_path: Path, lock: TextIO, lake: str) -> Channel | None:
