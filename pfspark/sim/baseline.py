@@ -52,35 +52,31 @@ def build_variant(baseline: Baseline, document: Mapping[str, Any], file: str, co
         ScenarioError: If the change cannot be simulated.
     """
     with values.errors_of_file(file):
-        return _build_variant(baseline, document, file, conf_folder)
-
-
-def _build_variant(baseline: Baseline, document: Mapping[str, Any], file: str, conf_folder: Path) -> Scenario:
-    base, now = baseline.scenario, baseline.now
-    change = grammar.Change.read(dict(document))
-    with values.error_context("profile"):
-        profile_policy = profile_named(change.profile or base.policy.profile, conf_folder)
-        overrides = differences(base.policy, profile_named(base.policy.profile, conf_folder))
-    with values.error_context("policy"):
-        policy = override(profile_policy, overrides | dict(expand_groups(change.policy)))
-    names = [store.name for store in base.stores]
-    unresolved = steps.parse(change.steps, names, now)
-    _validate_steps(unresolved, now, base.end)
-    new_links = parse_links(change.links, sorted({store.site for store in base.stores}))
-    links = {(link.from_site, link.to_site): link for link in (*base.links, *new_links)}
-    faults = faults_of(change.faults, names, now, base.end)
-    _validate_faults(faults, base.end)
-    return replace(
-        base,
-        profile=policy.profile,
-        policy=policy,
-        interval=policy.interval,
-        links=tuple(links.values()),
-        steps=steps.resolve(unresolved, baseline.folders, now, baseline.items),
-        file=file,
-        faults=faults,
-        seed=base.seed if change.seed is None else change.seed,
-    )
+        base, now = baseline.scenario, baseline.now
+        change = grammar.Change.read(dict(document))
+        with values.error_context("profile"):
+            profile_policy = profile_named(change.profile or base.policy.profile, conf_folder)
+            overrides = differences(base.policy, profile_named(base.policy.profile, conf_folder))
+        with values.error_context("policy"):
+            policy = override(profile_policy, overrides | dict(expand_groups(change.policy)))
+        names = [store.name for store in base.stores]
+        unresolved = steps.parse(change.steps, names, now)
+        _validate_steps(unresolved, now, base.end)
+        new_links = parse_links(change.links, sorted({store.site for store in base.stores}))
+        links = {(link.from_site, link.to_site): link for link in (*base.links, *new_links)}
+        faults = faults_of(change.faults, names, now, base.end)
+        _validate_faults(faults, base.end)
+        return replace(
+            base,
+            profile=policy.profile,
+            policy=policy,
+            interval=policy.interval,
+            links=tuple(links.values()),
+            steps=steps.resolve(unresolved, baseline.folders, now, baseline.items),
+            file=file,
+            faults=faults,
+            seed=base.seed if change.seed is None else change.seed,
+        )
 
 
 def _after_end_error(key: str, end: datetime, kind: str) -> UsageError:

@@ -99,7 +99,7 @@ def _parse(document: Mapping[str, Any], file: str, stores: Mapping[str, str]) ->
         retired_hosts={name: host.retired for name, host in hosts.items() if host.retired is not None},
         has_implied_stores=has_implied_stores,
         links={(link.from_site, link.to_site): {"cost": link.cost, "delay_s": int(link.delay.total_seconds())} for link in links},
-        folders={path: _folder(path, entries[path], context) for path in sorted(entries, key=_depth)},
+        folders={path: _folder(path, entries[path], context) for path in sorted(entries, key=lambda path: path.count("/"))},
         schemas=parse_schemas(config.schemas, context.stores),
         ignored_keys=tuple(
             [key for key in SCENARIO_KEYS if key in config.specified()]
@@ -118,7 +118,3 @@ def _folder(path: str, entry: Any, context: grammar.ParseContext) -> Folder:
     with values.error_context(f'folders."{path}"'):
         settings = grammar.DeclaredFolder.read(entry, context)
         return Folder(settings.replicas, encode_properties(settings.properties()))
-
-
-def _depth(path: str) -> int:
-    return path.count("/")
