@@ -11,7 +11,7 @@ from typing import Any
 from pfspark.config.files import grammar, values
 from pfspark.config.files.topology import parse_links
 from pfspark.config.policy import differences, expand_groups, override
-from pfspark.errors import ProfileError, ScenarioError, UsageError
+from pfspark.errors import UsageError
 from pfspark.sim import steps
 from pfspark.sim.scenario import Fault, Scenario, faults_of, profile_named
 from pfspark.sim.steps import FolderRef, Step
@@ -39,10 +39,8 @@ class Baseline:
 
 def validate_change(document: Mapping[str, Any], file: str) -> None:
     """Raise ScenarioError if the document is not a well-formed change file, for example if `policy` is a number."""
-    try:
+    with values.errors_of_file(file):
         grammar.Change.read(dict(document))
-    except UsageError as error:
-        raise ScenarioError(f"{file}: {error}") from None
 
 
 def build_variant(baseline: Baseline, document: Mapping[str, Any], file: str, conf_folder: Path) -> Scenario:
@@ -53,38 +51,32 @@ def build_variant(baseline: Baseline, document: Mapping[str, Any], file: str, co
     Raises:
         ScenarioError: If the change cannot be simulated.
     """
-    try:
-        return _build_variant(baseline, document, file, conf_folder)
-    except (UsageError, ProfileError) as error:
-        raise ScenarioError(f"{file}: {error}") from None
-
-
-def _build_variant(baseline: Baseline, document: Mapping[str, Any], file: str, conf_folder: Path) -> Scenario:
-    base, now = baseline.scenario, baseline.now
-    change = grammar.Change.read(dict(document))
-    with values.error_context("profile"):
-        profile_policy = profile_named(change.profile or base.policy.profile, conf_folder)
-        overrides = differences(base.policy, profile_named(base.policy.profile, conf_folder))
-    with values.error_context("policy"):
-        policy = override(profile_policy, overrides | dict(expand_groups(change.policy)))
-    names = [store.name for store in base.stores]
-    unresolved = steps.parse(change.steps, names, now)
-    _validate_steps(unresolved, now, base.end)
-    new_links = parse_links(change.links, sorted({store.site for store in base.stores}))
-    links = {(link.from_site, link.to_site): link for link in (*base.links, *new_links)}
-    faults = faults_of(change.faults, names, now, base.end)
-    _validate_faults(faults, base.end)
-    return replace(
-        base,
-        profile=policy.profile,
-        policy=policy,
-        interval=policy.interval,
-        links=tuple(links.values()),
-        steps=steps.resolve(unresolved, baseline.folders, now, baseline.items),
-        file=file,
-        faults=faults,
-        seed=base.seed if change.seed is None else change.seed,
-    )
+    with values.errors_of_file(file):
+        base, now = baseline.scenario, baseline.now
+        change = grammar.Change.read(dict(document))
+        with values.error_context("profile"):
+            profile_policy = profile_named(change.profile or base.policy.profile, conf_folder)
+            overrides = differences(base.policy, profile_named(base.policy.profile, conf_folder))
+        with values.error_context("policy"):
+            policy = override(profile_policy, overrides | dict(expand_groups(change.policy)))
+        names = [store.name for store in base.stores]
+        unresolved = steps.parse(change.steps, names, now)
+        _validate_steps(unresolved, now, base.end)
+        new_links = parse_links(change.links, sorted({store.site for store in base.stores}))
+        links = {(link.from_site, link.to_site): link for link in (*base.links, *new_links)}
+        faults = faults_of(change.faults, names, now, base.end)
+        _validate_faults(faults, base.end)
+        return replace(
+            base,
+            profile=policy.profile,
+            policy=policy,
+            interval=policy.interval,
+            links=tuple(links.values()),
+            steps=steps.resolve(unresolved, baseline.folders, now, baseline.items),
+            file=file,
+            faults=faults,
+            seed=base.seed if change.seed is None else change.seed,
+        )
 
 
 def _after_end_error(key: str, end: datetime, kind: str) -> UsageError:

@@ -19,7 +19,6 @@ from pfspark.config.escaping import terminal_safe
 from pfspark.errors import UsageError
 from pfspark.model.command_lines import split_remedies
 from pfspark.model.output_schemas import JsonRecord
-from pfspark.model.units import counted
 
 if TYPE_CHECKING:
     from rich.console import Console, RenderableType
@@ -34,7 +33,6 @@ REDIRECTED_WIDTH = 160  # columns when the output is not a terminal
 PARAGRAPH_WIDTH = 100
 BLOCK_ROWS = 500  # rows per header, so that a long table starts printing at once and repeats its header
 LONG_TABLE_ROWS = 50  # rows above which a table uses the faster layout
-MAX_LISTED_REFUSALS = 10
 
 _has_timestamps = False
 
@@ -154,6 +152,16 @@ def print_table(columns: Sequence[str], rows: Iterable[Sequence[formatting.Part]
     show(rich_table)
 
 
+def requested_format(*, json: bool) -> Format | None:
+    """Return the format that --format or --json selects, or None for a table. Raise UsageError if it cannot be used."""
+    form = FORMAT.get() or (Format.JSON if json else None)
+    if json and form != Format.JSON:
+        raise UsageError(f"Cannot combine --json with --format {form}. Use only one.")
+    if form == Format.PARQUET and sys.stdout.isatty():
+        raise UsageError("Cannot write Parquet to a terminal. Redirect the output, for example with > result.parquet.")
+    return form
+
+
 def print_records(
     records: Iterable[JsonRecord], *, json: bool, show_orgs: bool = False, empty_message: str = "", kind: str = ""
 ) -> None:
@@ -166,10 +174,8 @@ def print_records(
         empty_message: Message for stderr if there are no records.
         kind: Kind of the records. Required for CSV and Parquet.
     """
-    form = FORMAT.get()
-    if json and form not in (None, Format.JSON):
-        raise UsageError(f"Cannot combine --json with --format {form}. Use only one.")
-    if json or form == Format.JSON:
+    form = requested_format(json=json)
+    if form == Format.JSON:
         for record in records:
             print_json(record)
         return
@@ -298,28 +304,12 @@ def _format_counts(amounts: Mapping[str, int] | None) -> str:
     return ", ".join(f"{amount:,} {name.removesuffix('s') if amount == 1 else name}" for name, amount in nonzero.items())
 
 
-def print_counts(kind: str, totals: Mapping[str, Any]) -> None:
-    """Print the counts that summarize an operation, as a JSON record."""
-    print_json({"kind": kind, **totals})
-
-
 def print_edit_id(edit: str, *, json: bool) -> None:
     """Print an edit's ID. Until the new item or folder has a change number, `@EDIT_ID` refers to it."""
     if json:
         print_json({"kind": "edit", "edit": edit})
     else:
         print_line("edit ", (edit, "dim"))
-
-
-def print_refusals(refused: Sequence[JsonRecord], total: int | None = None) -> None:
-    """Summarize refused edits on stderr. Pass their `total` if `refused` has only the first `MAX_LISTED_REFUSALS`."""
-    count = len(refused) if total is None else total
-    if count:
-        note((f"{counted(count, 'edit')} refused:", "yellow"))
-    for record in refused[:MAX_LISTED_REFUSALS]:
-        note("  ", *formatting.refused(record))
-    if count > MAX_LISTED_REFUSALS:
-        note(f"  and {counted(count - MAX_LISTED_REFUSALS, 'other')}")
 
 
 def print_round_json(outcome: str, result: RoundResult) -> None:

@@ -15,7 +15,6 @@ from pfspark.config.files.properties import encode_properties, encode_schedule
 from pfspark.config.files.schemas import parse_schemas
 from pfspark.config.files.topology import folders_by_path, parse_hosts, parse_links, parse_stores
 from pfspark.config.schema_specs import SchemaSpec
-from pfspark.errors import ProfileError, ScenarioError, UsageError
 
 SCENARIO_KEYS = ("end", "interval", "seed", "faults", "steps")
 """Top-level keys that only apply to running a scenario and are ignored in an organization file."""
@@ -72,10 +71,8 @@ def read(document: Mapping[str, Any], file: str, stores: Mapping[str, str]) -> O
     Raises:
         ScenarioError: If the document is invalid.
     """
-    try:
+    with values.errors_of_file(file):
         return _parse(document, file, stores)
-    except (UsageError, ProfileError) as error:
-        raise ScenarioError(f"{file}: {error}") from None
 
 
 def _parse(document: Mapping[str, Any], file: str, stores: Mapping[str, str]) -> OrganizationSpec:
@@ -102,7 +99,7 @@ def _parse(document: Mapping[str, Any], file: str, stores: Mapping[str, str]) ->
         retired_hosts={name: host.retired for name, host in hosts.items() if host.retired is not None},
         has_implied_stores=has_implied_stores,
         links={(link.from_site, link.to_site): {"cost": link.cost, "delay_s": int(link.delay.total_seconds())} for link in links},
-        folders={path: _folder(path, entries[path], context) for path in sorted(entries, key=_depth)},
+        folders={path: _folder(path, entries[path], context) for path in sorted(entries, key=lambda path: path.count("/"))},
         schemas=parse_schemas(config.schemas, context.stores),
         ignored_keys=tuple(
             [key for key in SCENARIO_KEYS if key in config.specified()]
@@ -121,7 +118,3 @@ def _folder(path: str, entry: Any, context: grammar.ParseContext) -> Folder:
     with values.error_context(f'folders."{path}"'):
         settings = grammar.DeclaredFolder.read(entry, context)
         return Folder(settings.replicas, encode_properties(settings.properties()))
-
-
-def _depth(path: str) -> int:
-    return path.count("/")
