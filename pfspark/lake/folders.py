@@ -22,7 +22,8 @@ from pfspark.lake.context import LakeContext, When, round_or_time
 from pfspark.lake.editing import copying, name_warnings
 from pfspark.lake.editing.block_writer import keep_blocks
 from pfspark.lake.editing.edit_writer import append_edits
-from pfspark.lake.editing.edits import check_edit, start_batch, submit_batch, submit_edit
+from pfspark.lake.editing.edits import check_edit, submit_edit
+from pfspark.lake.editing.folder_batch import FolderBatch
 from pfspark.lake.reading.snapshots import open_reader
 from pfspark.lake.wrappers.type_checks import ListOf
 from pfspark.model.constants import HIERARCHY, NAME, PARENT, REPLICA_PREFIX, ROOT, Action, Listing
@@ -333,7 +334,7 @@ def ensure_folders(
     required_paths = dict.fromkeys(path[: depth + 1] for path in relative for depth in range(len(path)))
     if not required_paths:
         return refs
-    batch = start_batch(context, org, store, [refs[()]])
+    batch = FolderBatch(context, org, store, [refs[()]])
     view, existing = batch.view, batch.view.paths()
     if view.path(refs[()]) is None:
         raise RefusedError(f"Folder {parent} is deleted or unknown at {store}. Choose another folder.")
@@ -355,7 +356,7 @@ def ensure_folders(
         refs[names] = "@" + batch.add(Action.CREATE_FOLDER, None, {NAME: name, PARENT: parent_ref, **listed, **marks})
         created.append(path)
     name_warnings.check_folders(created, existing)
-    submit_batch(context, batch, at)
+    batch.submit(at)
     return refs
 
 

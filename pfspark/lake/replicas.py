@@ -12,7 +12,7 @@ from pyspark.sql import DataFrame
 from pfspark import cnset, cntext
 from pfspark.errors import RefusedError, UsageError
 from pfspark.lake.context import LakeContext, When
-from pfspark.lake.editing.edits import check_accepted, start_batch, submit_batch, submit_edit
+from pfspark.lake.editing.edits import check_accepted, submit_edit
 from pfspark.lake.editing.folder_batch import FolderBatch
 from pfspark.lake.reading.snapshots import open_reader
 from pfspark.model.constants import REPLICA_PREFIX, ROOT, Action, Listing
@@ -198,25 +198,23 @@ def _open_subtree(context: LakeContext, org: str, store: str, folder: str) -> tu
     """
     context.check_not_retired(org, store)
     if slash_path(folder) == "/":
-        return start_batch(context, org, store), ROOT
+        return FolderBatch(context, org, store), ROOT
     lookup, root = context.current(), context.resolve_folder(org, store, folder)
     path = StoreView(RelatedFolders(lookup, org, store).of_folders([root], PATH_TABLES), store).path(root)
     if path is None:
         raise RefusedError(f"Folder {folder} is deleted or unknown at {store}. Run `pfspark folder list`.")
     # Also load other folders with the same path, so that `_subtree` can tell which paths are ambiguous.
-    return start_batch(context, org, store, [root, *folder_refs.folders_at_path(lookup, org, store, path)]), root
+    return FolderBatch(context, org, store, [root, *folder_refs.folders_at_path(lookup, org, store, path)]), root
 
 
 def _set_subtree(
     context: LakeContext, org: str, store: str, folder: str, replica: str, listing: Listing, at: When
 ) -> ReplicaChanges:
     batch, root = _open_subtree(context, org, store, folder)
-    return _set_listing(context, batch, _subtree(batch, root), replica, listing, at)
+    return _set_listing(batch, _subtree(batch, root), replica, listing, at)
 
 
-def _set_listing(
-    context: LakeContext, batch: FolderBatch, folders: Mapping[str, str], replica: str, listing: Listing, at: When
-) -> ReplicaChanges:
+def _set_listing(batch: FolderBatch, folders: Mapping[str, str], replica: str, listing: Listing, at: When) -> ReplicaChanges:
     """Add or remove a replica in one commit. `folders` maps IDs to paths."""
     adding = listing == Listing.LISTED
     if not adding and (sole_replicas := [path for ref, path in folders.items() if batch.view.folders[ref].listed == {replica}]):
@@ -231,7 +229,7 @@ def _set_listing(
             unchanged[path] = f"{replica} is {'already' if adding else 'not'} on the replica list"
         else:
             edits[path] = batch.add(Action.SET_FOLDER, ref, _entry(replica, listing))
-    submit_batch(context, batch, at)
+    batch.submit(at)
     return ReplicaChanges(edits, unchanged)
 
 
@@ -252,10 +250,10 @@ def _move_subtree(
         if root != ROOT:
             folder = str(batch.view.path(root)) if root.startswith("@") else root
         wait("pending folders to be created")
-    added = _set_listing(context, batch, moving, target, Listing.LISTED, at)
+    added = _set_listing(batch, moving, target, Listing.LISTED, at)
     unchanged = {}
     while moving:
-        batch = start_batch(context, org, store, [*dict.fromkeys([*batch.roots, *moving])])
+        batch = FolderBatch(context, org, store, [*dict.fromkeys([*batch.roots, *moving])])
         for ref in [ref for ref in moving if batch.view.path(ref) is None]:
             unchanged[moving.pop(ref)] = "the folder was deleted during the move"
         steps = _outstanding(context, org, moving, source, target)
@@ -269,7 +267,7 @@ def _move_subtree(
         if ref not in moving:
             is_new = source in batch.view.folders[ref].listed
             unchanged[path] = "added during the move; run it again" if is_new else f"{source} is not on the replica list"
-    removed = _set_listing(context, batch, moving, source, Listing.REMOVED, at)
+    removed = _set_listing(batch, moving, source, Listing.REMOVED, at)
     return ReplicaChanges(removed.edits, {**unchanged, **removed.unchanged})
 
 

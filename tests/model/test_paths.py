@@ -13,7 +13,7 @@ from pfspark.cli import run
 from pfspark.config.files import values
 from pfspark.errors import NameWarning, RefusedError, ScenarioError, UsageError
 from pfspark.lake import Lake
-from pfspark.lake.editing.edits import start_batch
+from pfspark.lake.editing.folder_batch import FolderBatch
 from pfspark.lake.folders import ensure_folders
 from pfspark.model.constants import MAX_FOLDER_DEPTH
 from pfspark.model.paths import escape_name, unescape_name
@@ -28,7 +28,7 @@ def lake(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[Lake]:
 
 
 def replica_lists(lake: Lake) -> dict[str, str]:
-    view = start_batch(lake._context, "main", "A").view
+    view = FolderBatch(lake._context, "main", "A").view
     return {path: "".join(sorted(view.folders[ref].listed)) for path, [ref] in view.paths().items()}
 
 

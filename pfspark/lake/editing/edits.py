@@ -17,11 +17,10 @@ from pfspark.errors import RefusedError
 from pfspark.lake.context import LakeContext, When
 from pfspark.lake.editing import name_warnings
 from pfspark.lake.editing.edit_writer import append_edits
-from pfspark.lake.editing.folder_batch import FolderBatch
 from pfspark.lake.record_queries import referral_records
 from pfspark.maintenance.hosts.copies import lost_edits
 from pfspark.model import edit_ids
-from pfspark.model.constants import HIERARCHY_ACTIONS, NAME, PARENT, ROOT, Action, Outcome, Reason
+from pfspark.model.constants import HIERARCHY_ACTIONS, NAME, PARENT, Action, Outcome, Reason
 from pfspark.model.keys import CHANGE_KEY, EDIT_KEY
 from pfspark.model.output_schemas import JsonRecord
 from pfspark.model.units import did_you_mean
@@ -132,29 +131,6 @@ def check_base(lookup: Lookup, row: JsonRecord) -> None:
     }
     for reason in lookup.values(verdicts, "reason", edit_id=row["edit_id"]):
         raise RefusedError(f"{causes[Reason(reason)]}. Nothing was submitted ({reason}).")
-
-
-def start_batch(context: LakeContext, org: str, store: str, roots: Sequence[str] = (ROOT,)) -> FolderBatch:
-    """Start a batch of edits in the subtrees of `roots`. Raise RefusedError if the store is retired or not local."""
-    context.check_local(org, store)
-    context.check_not_retired(org, store)
-    return FolderBatch(context.current(), org, store, roots)
-
-
-def submit_batch(context: LakeContext, batch: FolderBatch, at: When) -> None:
-    """Write a batch in one commit, by default dated after the pending edits on which it depends."""
-    when = context.checked_time(at)
-    if not batch.rows:
-        return
-    if when is None:
-        lookup = context.current()
-        folder_refs = {row["folder"] or dict(row["properties"])[PARENT] for row in batch.rows}
-        edits = lookup.records(pending.hierarchy_edits(lookup, batch.org), "folder", "edit_id", store=batch.store)
-        edited = folder_refs.intersection(row["folder"] or f"@{row['edit_id']}" for row in edits)
-        times = (context.default_time(batch.org, batch.store, folder, is_update=True) for folder in edited)
-        when = max(times, default=datetime.now(UTC))
-    rows = [{**row, "at": when} for row in batch.rows]
-    append_edits(context, rows, precondition=lambda: batch.revalidate(context.current()))
 
 
 def check_edit(context: LakeContext, row: JsonRecord, label: str) -> None:

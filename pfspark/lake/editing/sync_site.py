@@ -12,7 +12,6 @@ from pfspark.config.files.properties import encode_properties
 from pfspark.config.schema_specs import SchemaSpec, name_of_folder, specs_of, specs_text
 from pfspark.errors import UsageError
 from pfspark.lake.context import LakeContext
-from pfspark.lake.editing.edits import start_batch, submit_batch
 from pfspark.lake.editing.folder_batch import FolderBatch
 from pfspark.lake.editing.sync_store import LakeAccess, LakeStore
 from pfspark.lake.importing.mail_history import stable_names
@@ -105,10 +104,10 @@ class _LakeSite(LakeAccess):
             roots = folder_refs.folders_at_path(self.current(), self.org, self.name, self.root_path)
         if not roots:
             return False
-        batch = start_batch(self._context, self.org, self.name, roots)
+        batch = FolderBatch(self._context, self.org, self.name, roots)
         for root in (each for each in roots if batch.view.folders[each].of_replicate.get(self._limits_property) != limits):
             batch.add(Action.SET_FOLDER, root, {self._limits_property: limits})
-        submit_batch(self._context, batch, None)
+        batch.submit()
         return bool(batch.rows)
 
     def _subfolders(self, lookup: Lookup) -> tuple[StoreView, dict[str, list[str]]]:
@@ -141,28 +140,28 @@ class _LakeSite(LakeAccess):
             self._context.write_directory("organizations", {**entry, "schemas": specs_text(specs | {name: spec})})
 
     def create_folder(self) -> None:
-        batch = start_batch(self._context, self.org, self.name)
+        batch = FolderBatch(self._context, self.org, self.name)
         self._root_in(batch)
-        submit_batch(self._context, batch, None)
+        batch.submit()
 
     def may_be_first(self) -> bool:
         hosts = self._context.hosts(self.org)
         return hosts is not None and not (hosts.rejoined or self.runner.has_peer_with_folders(self.org))
 
     def add_folders(self, replicas: Mapping[str, Collection[str]], unreplicated: Collection[str]) -> None:
-        batch = start_batch(self._context, self.org, self.name)
+        batch = FolderBatch(self._context, self.org, self.name)
         parent = self._root_in(batch) if replicas else ROOT
         for name, stores in replicas.items():
             batch.add(Action.CREATE_FOLDER, None, _new_folder(escape_name(name), parent, stores))
         for folder in unreplicated:
             batch.add(Action.SET_FOLDER, folder, replica_entries([self.name], Listing.LISTED))
-        submit_batch(self._context, batch, None)
+        batch.submit()
 
     def remove_replicas(self, stores: Mapping[str, Collection[str]]) -> None:
-        batch = start_batch(self._context, self.org, self.name, [*stores])
+        batch = FolderBatch(self._context, self.org, self.name, [*stores])
         for folder, removed in stores.items():
             batch.add(Action.SET_FOLDER, folder, replica_entries(removed, Listing.REMOVED))
-        submit_batch(self._context, batch, None)
+        batch.submit()
 
     def _root_in(self, batch: FolderBatch) -> str:
         """Return the oldest folder that has the schema's path. If there is none, add its creation to a batch."""
@@ -176,19 +175,19 @@ class _LakeSite(LakeAccess):
         return parent
 
     def set_erase_within(self, limit: timedelta | None) -> bool:
-        batch, wanted = start_batch(self._context, self.org, self.name), encode_properties({ERASE_WITHIN: limit})
+        batch, wanted = FolderBatch(self._context, self.org, self.name), encode_properties({ERASE_WITHIN: limit})
         roots = batch.view.paths().get(self.root_path) or [self._root_in(batch)]
         for root in roots:
             if batch.view.folders[root].properties.get(ERASE_WITHIN) != wanted[ERASE_WITHIN]:
                 batch.add(Action.SET_FOLDER, root, wanted)
-        submit_batch(self._context, batch, None)
+        batch.submit()
         return bool(batch.rows)
 
     def delete_folders(self, folders: Collection[str]) -> None:
-        batch = start_batch(self._context, self.org, self.name, [*folders])
+        batch = FolderBatch(self._context, self.org, self.name, [*folders])
         for folder in folders:
             batch.add(Action.DELETE_FOLDER, folder, {})
-        submit_batch(self._context, batch, None)
+        batch.submit()
 
 
 def _new_folder(name: str, parent: str, replicas: Collection[str]) -> dict[str, str]:

@@ -20,7 +20,8 @@ from pfspark.lake.context import LakeContext
 from pfspark.lake.editing.block_writer import store_blocks
 from pfspark.lake.editing.deletion_warnings import warn_about_lost_posts
 from pfspark.lake.editing.edit_writer import append_edits
-from pfspark.lake.editing.edits import check_edit, start_batch, submit_batch
+from pfspark.lake.editing.edits import check_edit
+from pfspark.lake.editing.folder_batch import FolderBatch
 from pfspark.lake.folders import ensure_folders
 from pfspark.lake.importing.mail_history import stable_names
 from pfspark.lake.submission import duplicates
@@ -187,10 +188,10 @@ class LakeStore(LakeAccess):
         ensure_folders(self._context, self.org, self.name, parent, [*paths], None, paths)
 
     def mark_folders(self, root: str, marks: Mapping[str, Mapping[str, str]]) -> None:
-        batch = start_batch(self._context, self.org, self.name, [root])
+        batch = FolderBatch(self._context, self.org, self.name, [root])
         for folder, properties in marks.items():
             batch.add(Action.SET_FOLDER, folder, properties)
-        submit_batch(self._context, batch, None)
+        batch.submit()
 
     def move_folders(self, folders: Collection[str], name: str, parent: str | None, *, label: str) -> None:
         context, rows = self._context, []

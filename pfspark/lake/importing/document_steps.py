@@ -24,7 +24,8 @@ from pfspark.documents.walking import Tree
 from pfspark.errors import LakeError, RefusedError, UsageError
 from pfspark.lake.context import LakeContext
 from pfspark.lake.editing.block_writer import store_blocks
-from pfspark.lake.editing.edits import check_edit, start_batch
+from pfspark.lake.editing.edits import check_edit
+from pfspark.lake.editing.folder_batch import FolderBatch
 from pfspark.lake.folders import ensure_folders
 from pfspark.lake.importing.catching_up import require_caught_up
 from pfspark.lake.submission import submit
@@ -81,7 +82,7 @@ class DocumentImport:
         hash_files = partial(reading.hash_files, layout=blocks.LAYOUT)
         self._hashed = hashed = self._read(listed, hash_files, reading.HASHED, returns_bodies=False)
 
-        self._view = start_batch(context, org, store, [root]).view
+        self._view = FolderBatch(context, org, store, [root]).view
         subfolders = defaultdict(list)
         for each, entry in self._view.folders.items():
             if not entry.dead and each != root:

@@ -19,7 +19,8 @@ import pyarrow as pa
 from pfspark.errors import MailError
 from pfspark.lake.context import LakeContext, When
 from pfspark.lake.editing.edit_writer import append_edits
-from pfspark.lake.editing.edits import check_edit, start_batch, submissions
+from pfspark.lake.editing.edits import check_edit, submissions
+from pfspark.lake.editing.folder_batch import FolderBatch
 from pfspark.lake.folders import ensure_folders
 from pfspark.lake.importing.catching_up import require_caught_up
 from pfspark.lake.importing.mail_history import earlier_keys, stable_names
@@ -141,7 +142,7 @@ def _existing_targets(
     targets: dict[tuple[str, ...], str] = {(): root}
     if not any(mail_folders):
         return targets
-    view = start_batch(context, org, store, [root]).view
+    view = FolderBatch(context, org, store, [root]).view
     for relative in mail_folders:
         matches = [root]
         for name in map(escape_name, relative):
