@@ -26,11 +26,12 @@ from pfspark.lake.editing.edits import check_edit, submit_edit
 from pfspark.lake.editing.folder_batch import FolderBatch
 from pfspark.lake.reading.snapshots import open_reader
 from pfspark.lake.wrappers.type_checks import ListOf
-from pfspark.model.constants import HIERARCHY, NAME, PARENT, REPLICA_PREFIX, ROOT, Action, Listing
+from pfspark.model.constants import HIERARCHY, NAME, PARENT, ROOT, Action, Listing
 from pfspark.model.paths import escape_name, slash_path, unescape_name
 from pfspark.model.units import counted, did_you_mean
 from pfspark.query.folders import deleted_folders, folder_refs
 from pfspark.query.folders.folder_names import FolderNames
+from pfspark.query.folders.store_view import replica_entries
 from pfspark.query.items import refused_posts
 from pfspark.query.items.item_lookup import SUGGESTED_NAMES
 from pfspark.query.state import store_state
@@ -82,8 +83,7 @@ class Folders:
         org = context.resolve_org(org, store, *stores)
         context.check_not_retired(org, *stores)
         parent = context.resolve_folder(org, store, parent_path) if parent_path else ROOT
-        listed = {f"{REPLICA_PREFIX}{each}": str(Listing.LISTED) for each in stores}
-        properties = {NAME: path_segment(name), PARENT: parent, **listed, **_properties(props)}
+        properties = {NAME: path_segment(name), PARENT: parent, **replica_entries(stores, Listing.LISTED), **_properties(props)}
         return submit_edit(context, org, store, Action.CREATE_FOLDER, None, properties, at)
 
     def folder_rename(self, store: str, folder: str, name: str, *, org: str | None = None, at: When = None) -> str:
@@ -351,7 +351,7 @@ def ensure_folders(
             raise RefusedError(f"{store} has no replica of {view.path(parent_ref)}. Add one with `pfspark replica add`.")
         if unescape_name(name) != names[-1]:
             name_warnings.warn(f"The folder name {names[-1]!r} is too long and was shortened to {name!r}.")
-        listed = {f"{REPLICA_PREFIX}{each}": str(Listing.LISTED) for each in replicas}
+        listed = replica_entries(replicas, Listing.LISTED)
         marks = (privacy or {}).get(names, Privacy()).properties()
         refs[names] = "@" + batch.add(Action.CREATE_FOLDER, None, {NAME: name, PARENT: parent_ref, **listed, **marks})
         created.append(path)

@@ -15,13 +15,13 @@ from pfspark.lake.context import LakeContext, When
 from pfspark.lake.editing.edits import check_accepted, submit_edit
 from pfspark.lake.editing.folder_batch import FolderBatch
 from pfspark.lake.reading.snapshots import open_reader
-from pfspark.model.constants import REPLICA_PREFIX, ROOT, Action, Listing
+from pfspark.model.constants import ROOT, Action, Listing
 from pfspark.model.keys import ORIGIN_KEY
 from pfspark.model.paths import slash_path
 from pfspark.model.units import counted
 from pfspark.query.folders import folder_refs
 from pfspark.query.folders.related_folders import PATH_TABLES, RelatedFolders
-from pfspark.query.folders.store_view import StoreView
+from pfspark.query.folders.store_view import StoreView, replica_entries
 from pfspark.query.json_records import set_of
 from pfspark.query.lookup import Lookup
 from pfspark.query.state import hosts, store_state
@@ -89,11 +89,8 @@ class Replicas:
             UsageError: If the organization, a store or a folder is unknown, or a value is invalid.
             RefusedError: If the store is retired or the edit is not allowed in its view of the hierarchy.
         """
-        context = self._context
-        context.check_not_retired(context.resolve_org(org, replica), replica)
-        if recursive:
-            return _set_subtree(context, context.resolve_org(org, store), store, folder, replica, Listing.LISTED, at)
-        return submit_edit(context, org, store, Action.SET_FOLDER, folder, _entry(replica, Listing.LISTED), at)
+        self._context.check_not_retired(self._context.resolve_org(org, replica), replica)
+        return _set_replica(self._context, org, store, folder, replica, Listing.LISTED, at, recursive=recursive)
 
     @overload
     def replica_remove(
@@ -134,11 +131,8 @@ class Replicas:
             UsageError: If the organization, a store or a folder is unknown, or a value is invalid.
             RefusedError: If the store is retired or the edit is not allowed in its view of the hierarchy.
         """
-        context = self._context
-        context.resolve_org(org, replica)
-        if recursive:
-            return _set_subtree(context, context.resolve_org(org, store), store, folder, replica, Listing.REMOVED, at)
-        return submit_edit(context, org, store, Action.SET_FOLDER, folder, _entry(replica, Listing.REMOVED), at)
+        self._context.resolve_org(org, replica)
+        return _set_replica(self._context, org, store, folder, replica, Listing.REMOVED, at, recursive=recursive)
 
     def replica_move(
         self, store: str, folder: str, source: str, target: str, wait: Callable[[str], object], *,
@@ -184,11 +178,11 @@ class Replicas:
                 f"Choose a source from the list at {store}: {', '.join(holders) or '(empty)'}."
             )
         context.check_not_retired(org, target)
-        added = submit_edit(context, org, store, Action.SET_FOLDER, folder, _entry(target, Listing.LISTED), at)
+        added = submit_edit(context, org, store, Action.SET_FOLDER, folder, replica_entries([target], Listing.LISTED), at)
         while awaited := _outstanding(context, org, [folder_id], source, target)[folder_id]:
             wait("; ".join(awaited))
             check_accepted(context, added, org=org)
-        return submit_edit(context, org, store, Action.SET_FOLDER, folder_id, _entry(source, Listing.REMOVED), at)
+        return submit_edit(context, org, store, Action.SET_FOLDER, folder_id, replica_entries([source], Listing.REMOVED), at)
 
 
 def _open_subtree(context: LakeContext, org: str, store: str, folder: str) -> tuple[FolderBatch, str]:
@@ -207,10 +201,12 @@ def _open_subtree(context: LakeContext, org: str, store: str, folder: str) -> tu
     return FolderBatch(context, org, store, [root, *folder_refs.folders_at_path(lookup, org, store, path)]), root
 
 
-def _set_subtree(
-    context: LakeContext, org: str, store: str, folder: str, replica: str, listing: Listing, at: When
-) -> ReplicaChanges:
-    batch, root = _open_subtree(context, org, store, folder)
+def _set_replica(
+    context: LakeContext, org: str | None, store: str, folder: str, replica: str, listing: Listing, at: When, *, recursive: bool
+) -> str | ReplicaChanges:
+    if not recursive:
+        return submit_edit(context, org, store, Action.SET_FOLDER, folder, replica_entries([replica], listing), at)
+    batch, root = _open_subtree(context, context.resolve_org(org, store), store, folder)
     return _set_listing(batch, _subtree(batch, root), replica, listing, at)
 
 
@@ -228,7 +224,7 @@ def _set_listing(batch: FolderBatch, folders: Mapping[str, str], replica: str, l
         if (replica in batch.view.folders[ref].listed) == adding:
             unchanged[path] = f"{replica} is {'already' if adding else 'not'} on the replica list"
         else:
-            edits[path] = batch.add(Action.SET_FOLDER, ref, _entry(replica, listing))
+            edits[path] = batch.add(Action.SET_FOLDER, ref, replica_entries([replica], listing))
     batch.submit(at)
     return ReplicaChanges(edits, unchanged)
 
@@ -282,11 +278,6 @@ def _outstanding(context: LakeContext, org: str, folders: Collection[str], sourc
         return {folder: [f"host {host} to become readable" for host in sorted(unread)] for folder in folders}
     names = {store: f"{store} at host {host}" for store, host in topology.stores.items() if host != topology.local}
     return _steps(Lookup(state), org, folders, source, target, lambda store: names.get(store, store))
-
-
-def _entry(store: str, listing: Listing) -> dict[str, str]:
-    """Return the edit properties that set a store's entry in a replica list."""
-    return {f"{REPLICA_PREFIX}{store}": str(listing)}
 
 
 def _subtree(batch: FolderBatch, root: str) -> dict[str, str]:

@@ -21,6 +21,7 @@ from pfspark.lake.record_queries import referral_records
 from pfspark.maintenance.hosts.copies import lost_edits
 from pfspark.model import edit_ids
 from pfspark.model.constants import HIERARCHY_ACTIONS, NAME, PARENT, Action, Outcome, Reason
+from pfspark.model.edit_rows import edit_row
 from pfspark.model.keys import CHANGE_KEY, EDIT_KEY
 from pfspark.model.output_schemas import JsonRecord
 from pfspark.model.units import did_you_mean
@@ -81,15 +82,10 @@ def submit_edit(
         written = datetime.now(UTC)
         is_update = action not in (Action.POST, Action.CREATE_FOLDER)
         digest = None if body is None else hashlib.sha256(body).hexdigest()
-        row = {
-            "org": org,
-            "edit_id": edit_id or f"{action}:{uuid.uuid4().hex}",
-            "store": store,
-            "at": context.checked_time(at)
-            or context.default_time(org, store, target, item_id, properties.get(PARENT), is_update=is_update, base=base),
-            "place": time.time_ns(),
-            "action": str(action),
-            "folder": target,
+        when = context.checked_time(at) or context.default_time(
+            org, store, target, item_id, properties.get(PARENT), is_update=is_update, base=base
+        )
+        row = edit_row(org, store, action, target, edit_id or f"{action}:{uuid.uuid4().hex}", when, time.time_ns()) | {
             "item": item_id,
             "name": name,
             "properties": list(properties.items()),
