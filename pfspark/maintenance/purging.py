@@ -28,12 +28,12 @@ from pfspark.maintenance import retention
 from pfspark.maintenance.hosts.outbox import unpulled_bodies
 from pfspark.maintenance.retention import hashes_except
 from pfspark.model.constants import BATCH_RETENTION, MAX_TIME, ReplicaStatus
-from pfspark.model.keys import FOLDER_KEY
+from pfspark.model.keys import FOLDER_KEY, OBJECT_KEY
 from pfspark.model.schemas import BASE_SUFFIX, PENDING_PURGES, TABLE_RECORDS
 from pfspark.model.units import MAX_AHEAD
 from pfspark.replication.head import Head
 from pfspark.replication.state_rebuild import pending_edits
-from pfspark.rules import blocks, purges
+from pfspark.rules import blocks, purges, rollback
 from pfspark.rules.dataframe_ops import union_all
 from pfspark.spark.data.conversion import schema_of
 from pfspark.spark.data.relation import Relation
@@ -86,8 +86,9 @@ def needed_bodies(head: Head, now: datetime) -> tuple[DataFrame, ...]:
     edits, receipts = latest.relation("edits", cache=True).node, latest.relation("receipts", cache=True).node
     messages = (latest.relation("messages", cache=True) if head.hosts else Relation.empty(schema_of("messages"))).node
     applied = retention.dated_when_applied(changes, refused=retention.refused_ranges(messages), messages=messages)
+    unaged = rollback.except_by(applied, others=_aging(head).batches, key=OBJECT_KEY)
     return (
-        retention.retained(retention.without_items(applied, left_out=_aging(head).batches), policies=policies, folders=folders),
+        retention.retained(unaged, policies=policies, folders=folders),
         retention.recoverable(edits, receipts=receipts, policies=policies, folders=folders),
         retention.in_use(changes, state_table=state.node("state"), replicas=replicas),
         pending_edits(edits, receipts=receipts),

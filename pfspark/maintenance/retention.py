@@ -89,12 +89,6 @@ def aged_batches(changes: DataFrame, *, aged: DataFrame) -> DataFrame:
     return batches.join(recent, list(OBJECT_KEY), "left_anti")
 
 
-@rule(needs=("changes", "left_out"), amends="changes")
-def without_items(changes: DataFrame, *, left_out: DataFrame) -> DataFrame:
-    """Return the changes of all items but those that are `left_out`."""
-    return changes.join(left_out.select(*OBJECT_KEY), list(OBJECT_KEY), "left_anti").select(*changes.columns)
-
-
 @rule("hash string, at timestamp")
 def misdated_rows(content: DataFrame, *, batches: DataFrame, limit: DataFrame) -> DataFrame:
     """Return the rows of `content` that have one of some `batches`, and are dated after the one row of `limit`."""

@@ -47,6 +47,7 @@ from pfspark.query.items.documents import (
     import_batch_id,
     is_row_batch,
 )
+from pfspark.rules.rollback import except_by
 from pfspark.spark.data import limits
 from pfspark.spark.data.conversion import schema_of, struct
 from pfspark.spark.data.relation import Relation
@@ -151,7 +152,7 @@ class DocumentImport:
         """Read the new and changed files, create their folders, and submit the edits."""
         evaluator, edited = self._evaluator, self._with_status(Status.NEW, Status.CHANGED)
         large = evaluator.run(_large_files(edited.node, hashed=self._hashed.node))
-        small = evaluator.run(_except_files(edited.node, others=large.node))
+        small = evaluator.run(except_by(edited.node, others=large.node, key=("path",)))
         loaded = self._read(small, partial(reading.load_files, layout=blocks.LAYOUT), reading.LOADED, returns_bodies=True)
         loaded = loaded.union(
             evaluator.from_records(map(self._store_large_file, evaluator.records(large, ["path"])), reading.LOADED)
@@ -284,11 +285,6 @@ def _sizes(files: DataFrame) -> DataFrame:
 def _large_files(edited: DataFrame, *, hashed: DataFrame) -> DataFrame:
     large = hashed.where("blocks is not null")
     return edited.join(large.select("path", "hash", "blocks", "mtime", "is_executable", "umask"), "path")
-
-
-@rule(amends="files", needs=("files", "others"))
-def _except_files(files: DataFrame, *, others: DataFrame) -> DataFrame:
-    return files.join(others, "path", "left_anti")
 
 
 @rule("directory int, status string, files bigint, deletable bigint")
