@@ -25,22 +25,6 @@ def _events(reader: SnapshotReader) -> Iterator[JsonRecord]:
     return event_source.event_records(reader)
 
 
-RECORD_QUERIES: dict[str, Callable[[SnapshotReader], Iterator[dict[str, Any]]]] = {
-    "state": SnapshotReader.state,
-    "items": SnapshotReader.items,
-    "folders": SnapshotReader.folders,
-    "gaps": SnapshotReader.gaps,
-    "messages": SnapshotReader.messages,
-    "stores": SnapshotReader.stores,
-    "replicas": SnapshotReader.replicas,
-    "events": _events,
-    "referrals": SnapshotReader.referrals,
-    "rounds": SnapshotReader.rounds,
-    "links": SnapshotReader.links,
-    "options": SnapshotReader.options,
-    "edits": SnapshotReader.edits,
-}
-"""The query for each kind of record."""
 FILTERED_QUERIES: dict[str, Callable[[SnapshotReader, RecordFilter], Iterator[dict[str, Any]]]] = {
     "state": SnapshotReader.state,
     "items": SnapshotReader.items,
@@ -50,6 +34,17 @@ FILTERED_QUERIES: dict[str, Callable[[SnapshotReader, RecordFilter], Iterator[di
     "referrals": lambda reader, record_filter: reader.referrals(asked=record_filter),
 }
 """The record kinds whose queries push down the store and folder filter."""
+UNFILTERED_QUERIES: dict[str, Callable[[SnapshotReader], Iterator[dict[str, Any]]]] = {
+    "messages": SnapshotReader.messages,
+    "stores": SnapshotReader.stores,
+    "events": _events,
+    "rounds": SnapshotReader.rounds,
+    "links": SnapshotReader.links,
+    "options": SnapshotReader.options,
+    "edits": SnapshotReader.edits,
+}
+"""The record kinds that are filtered on the driver."""
+KINDS = (*FILTERED_QUERIES, *UNFILTERED_QUERIES)
 LOCAL_KINDS = (*FILTERED_QUERIES, "events")
 """The record kinds that a lake has only for the stores that it runs."""
 
@@ -121,17 +116,15 @@ def query_records(
     folder: str | None = None,
 ) -> Iterator[JsonRecord]:
     """Return the JSON records of one kind; see `Lake.lines`."""
-    if kind not in RECORD_QUERIES:
-        raise UsageError(
-            f"Unknown record kind {kind!r}. Valid values: {', '.join(RECORD_QUERIES)}.{did_you_mean(kind, RECORD_QUERIES)}"
-        )
+    if kind not in KINDS:
+        raise UsageError(f"Unknown record kind {kind!r}. Valid values: {', '.join(KINDS)}.{did_you_mean(kind, KINDS)}")
     if kind in LOCAL_KINDS:
         check_queryable(context, store, org)
     reader = open_reader(context, as_of, org)
     selector = record_filter(reader, store, folder)
-    if kind in FILTERED_QUERIES and (store, folder) != (None, None):
+    if kind in FILTERED_QUERIES:
         return check_if_empty(context, FILTERED_QUERIES[kind](reader, selector), store, as_of, org, folder)
-    records: Iterable[JsonRecord] = RECORD_QUERIES[kind](reader)
+    records: Iterable[JsonRecord] = UNFILTERED_QUERIES[kind](reader)
     if kind == "rounds" and org is not None:
         records = (record for record in records if org in record["turns"])
     return check_if_empty(context, filter(selector.matches, records), store, as_of, org, folder, local=kind == "edits")
