@@ -256,18 +256,8 @@ def _plan_stores(
     changes, rows = [], []
     for name, settings in declared.stores.items():
         entry = existing.stores.get(name)
-        if entry is None or prune:
-            row = {
-                **(entry or {}),
-                "site": DEFAULT_SITE,
-                **STORE_DEFAULTS,
-                "retired": False,
-                **settings,
-                "org": existing.name,
-                "store": name,
-            }
-        else:
-            row = {**entry, "retired": False, **settings}
+        defaults = {"site": DEFAULT_SITE, **STORE_DEFAULTS} if entry is None or prune else {}
+        row = {**(entry or {}), **defaults, "retired": False, **settings, "org": existing.name, "store": name}
         old_values, new_values = (format_store(each) for each in (entry or {}, row))
         change = with_defaults(compared("store", name, old_values, new_values, is_new=entry is None), format_store(settings))
         retires = row["retired"] and entry is not None and not entry["retired"]
