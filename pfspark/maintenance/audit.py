@@ -58,9 +58,10 @@ def audit(
     only for the latest round, and only if the lake has state tables and an intact history. `compare_peers` returns further
     records, and is called only if all tables are readable.
     """
-    tracker = DamageTracker(tables)
     names = [*TABLES, *table_creation.optional_tables(tables)]
-    tracker.check_logs(name for name in names if name not in STATE_TABLES)
+    tracker = DamageTracker(
+        (name, file) for name in names if name not in STATE_TABLES for file in tables.log_checks.damaged_files(name)
+    )
     snapshot = tracker(lambda: tables.snapshot(as_of))
     if snapshot is None:
         yield from (tracker.record(), _certificate(tables.where))
@@ -102,8 +103,7 @@ def audit(
 
 def content_violations(tables: Tables, materializer: Materializer) -> list[JsonRecord]:
     """Return the failed checks among those that verify a copy: files, ledger, row digests and bodies."""
-    tracker, snapshot = DamageTracker(tables), tables.snapshot()
-    tracker.damages.update(tables.damaged_files())
+    snapshot, tracker = tables.snapshot(), DamageTracker(tables.damaged_files())
     inputs = AuditInputs(snapshot, materializer)
     records = [
         _check_record("ledger", LEDGER_CHECK, tracker(snapshot.broken_links)),
@@ -124,14 +124,9 @@ def _with_local_scope_note(record: JsonRecord) -> JsonRecord:
 class DamageTracker:
     """A query runner that records damaged tables instead of failing."""
 
-    def __init__(self, tables: Tables) -> None:
-        self._tables = tables
-        self.damages: set[tuple[str, str]] = set()
+    def __init__(self, damages: Iterable[tuple[str, str]]) -> None:
+        self.damages = set(damages)
         """The unreadable tables, each with its damaged file."""
-
-    def check_logs(self, names: Iterable[str]) -> None:
-        """Record the missing and corrupt files in the Delta logs of these tables."""
-        self.damages |= {(name, file) for name in names for file in self._tables.log_checks.damaged_files(name)}
 
     def __call__(self, work: Callable[[], T]) -> T | None:
         """Return the result of `work`, or None if it needs an unreadable table. Other errors are raised."""

@@ -55,19 +55,13 @@ def mismatches(snapshot: Snapshot, evaluator: Evaluator) -> list[Mismatch]:
     return sorted(mismatched, key=lambda each: (names.index(each.table), each.round))
 
 
-def beyond_ledger(tables: Backend, evaluator: Evaluator, names: Iterable[str]) -> list[Mismatch]:
+def beyond_ledger(tables: Backend, evaluator: Evaluator, names: Collection[str]) -> list[Mismatch]:
     """Return the tables with rows whose round number is too high: beyond the round that may be running now."""
-    rounds = stored_rounds(tables, evaluator, names)
+    latest = (tables.reader.raw_relation(name, ["round"], cache=True).node for name in names)  # whether committed or not
+    rounds = evaluator.run(_distinct_rounds(*latest, names=tuple(names)))
     # The ledger is read after the tables, because a writer may commit rounds in the meantime.
     running = Relation.of([{"running": tables.last_round() + 1}], "running bigint")
     return [Mismatch(**row) for row in evaluator.collect(_future_rounds(rounds.node, running=running.node)).to_pylist()]
-
-
-def stored_rounds(tables: Backend, evaluator: Evaluator, names: Iterable[str]) -> Relation:
-    """Return the distinct (table, round) pairs in the latest versions of these tables, whether committed or not."""
-    table_names = tuple(names)
-    round_numbers = (tables.reader.raw_relation(name, ["round"], cache=True).node for name in table_names)
-    return evaluator.run(_distinct_rounds(*round_numbers, names=table_names))
 
 
 def _verify_digests(snapshot: Snapshot, evaluator: Evaluator, names: Collection[str]) -> list[Mismatch]:

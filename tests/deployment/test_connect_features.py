@@ -11,7 +11,7 @@ from pyspark import RDD
 from pyspark.sql import SparkSession
 
 from pfspark.lake import Lake
-from pfspark.lake.submission import SubmitResult
+from pfspark.lake.submission.bulk import SubmitResult
 from pfspark.maintenance.audit import content_violations
 from pfspark.model.schemas import IMAP_MAPPING, OPTIONAL_TABLES
 from pfspark.spark.runtime.requirements import TIME_TRAVEL_SETTINGS

@@ -10,7 +10,7 @@ import pytest
 
 from pfspark import Lake, cli
 from pfspark.errors import RefusedError, UsageError
-from pfspark.lake.submission import SubmitResult
+from pfspark.lake.submission.bulk import SubmitResult
 from tests.support.lakes import assert_state_is_consistent, failed_checks
 from tests.support.output_validation import assert_declared
 from tests.support.side_by_side import SharedLake, at, side_by_side

@@ -10,7 +10,8 @@ from pyspark.sql import functions as F
 
 from pfspark.errors import RefusedError, UsageError
 from pfspark.lake import Lake
-from pfspark.lake.submission import SubmitResult, columns
+from pfspark.lake.submission import columns
+from pfspark.lake.submission.bulk import SubmitResult
 from tests.support.lakes import DAY, GOLDEN_LAKES
 from tests.support.selection import only
 

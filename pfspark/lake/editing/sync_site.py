@@ -60,10 +60,6 @@ class _LakeSite(LakeAccess):
     def at(self, path: str) -> Site:
         return _LakeSite(self._context, self.org, self.name, path, path)
 
-    @property
-    def _limits_property(self) -> str:
-        return _limits_property(self.name)
-
     def read_folders(self) -> SchemaFolders:
         with self._context.pinned():
             lookup = self.current()
@@ -94,10 +90,10 @@ class _LakeSite(LakeAccess):
     def limits_of_other_folders(self) -> dict[str, str]:
         with self._context.pinned():
             lookup, of_store = self.current(), {"org": self.org, "store": self.name}
-            folders = lookup.values("folder_properties", "folder", **of_store, property=self._limits_property)
+            folders = lookup.values("folder_properties", "folder", **of_store, property=_limits_property(self.name))
             view = StoreView(RelatedFolders(lookup, self.org, self.name).of_folders([*folders]) if folders else {}, self.name)
         paths = {each: path for each in folders if (path := view.path(each)) not in (None, self.root_path)}
-        return {str(path): view.folders[each].of_replicate[self._limits_property] for each, path in paths.items()}
+        return {str(path): view.folders[each].of_replicate[_limits_property(self.name)] for each, path in paths.items()}
 
     def set_limits(self, limits: str) -> bool:
         with self._context.pinned():
@@ -105,8 +101,8 @@ class _LakeSite(LakeAccess):
         if not roots:
             return False
         batch = FolderBatch(self._context, self.org, self.name, roots)
-        for root in (each for each in roots if batch.view.folders[each].of_replicate.get(self._limits_property) != limits):
-            batch.add(Action.SET_FOLDER, root, {self._limits_property: limits})
+        for root in (each for each in roots if batch.view.folders[each].of_replicate.get(_limits_property(self.name)) != limits):
+            batch.add(Action.SET_FOLDER, root, {_limits_property(self.name): limits})
         batch.submit()
         return bool(batch.rows)
 

@@ -28,7 +28,7 @@ from pfspark.lake.editing.edits import check_edit
 from pfspark.lake.editing.folder_batch import FolderBatch
 from pfspark.lake.folders import ensure_folders
 from pfspark.lake.importing.catching_up import require_caught_up
-from pfspark.lake.submission import submit
+from pfspark.lake.submission.bulk import submit
 from pfspark.model import blocks
 from pfspark.model.blocks import Block, BlockList
 from pfspark.model.constants import MAX_BODY_BYTES, MAX_SYNC_DELETIONS, PARENT_UMASK, ROOT, UMASK, Action

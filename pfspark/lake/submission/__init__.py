@@ -11,8 +11,6 @@ from pfspark.lake.context import LakeContext, When
 from pfspark.lake.submission.bulk import SubmitResult, submit
 from pfspark.lake.submission.sink import Sink
 
-__all__ = ["Submission", "SubmitResult", "submit"]
-
 
 class Submission:
     """The `Lake` methods that write DataFrames."""

@@ -19,23 +19,18 @@ from pfspark.storage.delta import table_creation
 from pfspark.storage.recovery import table_repair
 from pfspark.storage.tables import Tables
 
-DISCARD_MAPPING, DELETE_MAPPING_ROWS = "discard mapping", "delete mapping rows"
-DISCARD_MICRO_BATCHES = "discard micro-batches"
-DISCARD_PURGES = "discard purges"
-DISCARD_TABLE_RECORDS = "discard table records"
-DISCARD_REQUESTS = "discard sync requests"
-DISCARD_VERIFICATIONS = "discard verifications"
+DELETE_MAPPING_ROWS = "delete mapping rows"
 CONSEQUENCE = "The next `pfspark sync` matches that mail by content again, and deletes nothing."
 _DISCARDS = {
-    IMAP_MAPPING: (DISCARD_MAPPING, CONSEQUENCE),
+    IMAP_MAPPING: ("discard mapping", CONSEQUENCE),
     MICRO_BATCHES: (
-        DISCARD_MICRO_BATCHES,
+        "discard micro-batches",
         "A sink then recognizes a replay by its edits, and may report an empty one as missing.",
     ),
-    PENDING_PURGES: (DISCARD_PURGES, "The next `pfspark maintain` finds the expired bodies again."),
-    TABLE_RECORDS: (DISCARD_TABLE_RECORDS, "The next sync of each table rebuilds its records from the folder."),
-    SYNC_REQUESTS: (DISCARD_REQUESTS, "Repeat any approval, rejection or reset that a sync has not carried out yet."),
-    SYNC_VERIFICATIONS: (DISCARD_VERIFICATIONS, "Verify the replicated tables again with `pfspark replicate --verify`."),
+    PENDING_PURGES: ("discard purges", "The next `pfspark maintain` finds the expired bodies again."),
+    TABLE_RECORDS: ("discard table records", "The next sync of each table rebuilds its records from the folder."),
+    SYNC_REQUESTS: ("discard sync requests", "Repeat any approval, rejection or reset that a sync has not carried out yet."),
+    SYNC_VERIFICATIONS: ("discard verifications", "Verify the replicated tables again with `pfspark replicate --verify`."),
 }
 """The repair of each table's files, and its consequence."""
 _ACTIONS = {
