@@ -18,7 +18,6 @@ import html
 import logging
 import os
 from datetime import timedelta
-from types import TracebackType
 
 from pfspark.errors import PfsparkError
 from pfspark.lake.configuration.directory import Directory
@@ -178,5 +177,5 @@ class Lake(
     def __enter__(self) -> Lake:
         return self
 
-    def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
+    def __exit__(self, *error: object) -> None:
         self.close()

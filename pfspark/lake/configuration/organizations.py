@@ -259,9 +259,7 @@ def update_options(
         RefusedError: If another writer changed the organization concurrently.
     """
     entry = context.organization_entry(org)
-    overrides: dict[str, Any] = json.loads(
-        entry["options"] or "{}"
-    )  # not validated yet, so that an invalid option can be replaced
+    overrides = json.loads(entry["options"] or "{}")  # not validated yet, so that an invalid option can be replaced
     merged = dict(expand_groups(overrides)) | dict(expand_groups(options or {}))
     defaults = load_profile(entry["profile"] if profile is None else profile, conf_folder())
     options_text = differences_text(override(defaults, merged), defaults)

@@ -45,8 +45,12 @@ def read_body(context: LakeContext, store: str, folder: str, item: str, *, org: 
     item_id, digest = winner["object"], winner["hash"]
     if digest is None:
         raise RefusedError(f"Item {item!r} has no body, like the items of a scenario. Use `pfspark modify` to give it one.")
-    if bodies := _stored_bodies(snapshot, digest):
-        return [_verified_body(bodies, item_id, digest)]
+    bodies = _stored_bodies(snapshot, digest)
+    for body in bodies:  # `content` allows duplicate rows, and any intact one will do
+        if hashlib.sha256(body).hexdigest() == digest:
+            return [body]
+    if bodies:
+        raise LakeError(CORRUPT % item_id)
     if (blocks := stream_blocks(lookup.evaluator, snapshot.relation("content"), digest, item_id)) is None:
         raise missing_body(item_id, at_host=hosts is not None)
     return blocks
@@ -112,11 +116,3 @@ def _stored_bodies(snapshot: Snapshot, digest: str) -> list[bytes]:
 def missing_body(item: str, *, at_host: bool) -> LakeError:
     """Return the error for a visible item that has no row in `content`."""
     return LakeError(MISSING % item + (NOT_TRANSFERRED if at_host else ""))
-
-
-def _verified_body(bodies: Iterable[bytes], item: str, digest: str) -> bytes:
-    """Return a body with this SHA-256. The `content` table allows duplicate rows, and any intact one will do."""
-    for body in bodies:
-        if hashlib.sha256(body).hexdigest() == digest:
-            return body
-    raise LakeError(CORRUPT % item)

@@ -179,13 +179,8 @@ def apply(tables: Tables, materializer: Materializer, remedies: Collection[Remed
         repair = table_repair.apply(tables, writer, is_as_planned)
         evaluator = Evaluator(tables.session, materializer)
         for name in sorted(repair.lost_commits.keys() - {"content"}):
-            unused = table_repair.unused_rows(tables, name)
-            _append(
-                tables,
-                evaluator,
-                name,
-                _absent(unused.node, others=tables.snapshot().relation(name, cache=True).node, table=name),
-            )
+            unused, stored = table_repair.unused_rows(tables, name), tables.snapshot().relation(name, cache=True)
+            _append(tables, evaluator, name, _absent(unused.node, others=stored.node, table=name))
         if "edits" in repair.lost_commits:
             snapshot = replace(tables.snapshot(), user_table_versions={})
             changes, receipts, edits = (snapshot.relation(name, cache=True).node for name in ("changes", "receipts", "edits"))
