@@ -38,6 +38,11 @@ def saves_requests(spark: SparkSession) -> bool:
     return _SELF_CHECKS[spark]
 
 
+def accepts_subplans(spark: SparkSession) -> bool:
+    """Return whether `describe_all` takes one request, however many statements it has."""
+    return saves_requests(spark) and spark not in _REFUSE_SUBPLANS
+
+
 def statement(spark: SparkSession, sql: str) -> DataFrame:
     """Return the result of a read-only SQL statement in any session. It may run, and fail, now or when it is collected."""
     return _deferred(spark, sql) if saves_requests(spark) else spark.sql(sql)
@@ -50,7 +55,7 @@ def describe(spark: SparkSession, sql: str, read: Callable[[DataFrame], T]) -> T
 
 def describe_all(spark: SparkSession, statements: Sequence[str], read: Callable[..., T]) -> T:
     """Call `read` with one DataFrame per `DESCRIBE` statement. If the server allows it, only its query takes a request."""
-    if saves_requests(spark) and spark not in _REFUSE_SUBPLANS:
+    if accepts_subplans(spark):
         try:
             return read(*(_deferred(spark, each) for each in statements))
         except PySparkException as error:

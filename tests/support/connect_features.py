@@ -514,8 +514,10 @@ def refused_subplans(story, seen):
     def without_history(spark, sql):
         return defer(spark, "SELECT * FROM not_as_a_subplan" if sql.startswith("DESCRIBE") else sql)
 
-    with mock.patch.object(connect, "_deferred", without_history):
+    # The session remembers a refusal, which must not outlast this feature.
+    with mock.patch.object(connect, "_deferred", without_history), mock.patch.object(connect, "_REFUSE_SUBPLANS", set()) as known:
         seen.single = Tables(story.spark, story.schema).log.version("edits")
+        known.clear()
         seen.versions = (tables := Tables(story.spark, story.schema)).log.versions(names)
         seen.was_rewritten = tables.log.was_rewritten("edits", 0)
     yield from ()

@@ -2,20 +2,15 @@
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Callable, Mapping, Sequence
-from functools import partial, reduce
+from functools import reduce
 from typing import Any
 
-from pyspark.errors import PySparkException
 from pyspark.sql import DataFrame, SparkSession
 from pyspark.sql import functions as F
 
 from pfspark.spark import connect
 from pfspark.spark.data.conversion import to_records
-from pfspark.spark.jobs.threads import inheriting_thread_pool
-
-logger = logging.getLogger(__name__)
 
 Commit = Mapping[str, Any]
 """A commit's `version`, `operation` and `operationParameters`."""
@@ -29,7 +24,6 @@ MAINTENANCE_OPERATIONS = (
 """Delta operations that do not change a table's rows. Databricks runs several of them on managed tables by itself."""
 APPEND_OPERATIONS = {*MAINTENANCE_OPERATIONS, "WRITE", "STREAMING UPDATE", "ADD COLUMNS", "CREATE TABLE"}
 """Delta operations that neither remove nor repeat rows, except for a WRITE in overwrite mode."""
-THREADS = 4
 
 
 def is_maintenance(commit: Commit) -> bool:
@@ -47,36 +41,14 @@ def is_append_only(commit: Commit) -> bool:
     return commit["operation"] in APPEND_OPERATIONS and not overwrites(commit)
 
 
-class HistoryReader:
-    """Runs `DESCRIBE HISTORY`. Through Spark Connect, the statements are subplans of one query if the server accepts that."""
+def last_commits(spark: SparkSession, identifier: Callable[[str], str], names: Sequence[str], count: int) -> Sequence[Commit]:
+    """Return the last `count` commits of each table, with the table's `name`. `identifier` returns its quoted SQL name."""
 
-    def __init__(self, identifier: Callable[[str], str]) -> None:
-        """`identifier` returns the quoted SQL name of a table."""
-        self._identifier = identifier
-        self._accepts_subplans = True
+    def read(*histories: DataFrame) -> Sequence[Commit]:
+        named = (
+            history.select(F.lit(name).alias("name"), "version", "operation", "operationParameters")
+            for name, history in zip(names, histories, strict=True)
+        )
+        return to_records(reduce(lambda left, right: left.union(right), named))
 
-    def last_commits(self, spark: SparkSession, names: Sequence[str], count: int) -> list[Commit]:
-        """Return the last `count` commits of each table, with the table's `name`."""
-        if not (self._accepts_subplans and connect.saves_requests(spark)):
-            return self._in_separate_queries(spark, names, count)
-        try:
-            histories = (self._history(partial(connect.statement, spark), name, count) for name in names)
-            return [*to_records(reduce(lambda left, right: left.union(right), histories))]
-        except PySparkException as error:
-            commits = self._in_separate_queries(spark, names, count)  # raises if a table is the cause
-            logger.info("Reading each history with plain SQL, because the server refuses the statement as a subplan: %r", error)
-            self._accepts_subplans = False
-            return commits
-
-    def _in_separate_queries(self, spark: SparkSession, names: Sequence[str], count: int) -> list[Commit]:
-        def read(name: str) -> Sequence[Commit]:
-            return to_records(self._history(spark.sql, name, count))
-
-        if len(names) == 1:
-            return [*read(names[0])]
-        with inheriting_thread_pool(spark, THREADS) as threads:
-            return [commit for commits in threads.map(read, names) for commit in commits]
-
-    def _history(self, sql: Callable[[str], DataFrame], name: str, count: int) -> DataFrame:
-        history = sql(f"DESCRIBE HISTORY {self._identifier(name)} LIMIT {count}")
-        return history.select(F.lit(name).alias("name"), "version", "operation", "operationParameters")
+    return connect.describe_all(spark, [f"DESCRIBE HISTORY {identifier(name)} LIMIT {count}" for name in names], read)

@@ -11,7 +11,7 @@ from pfspark.spark import connect
 from pfspark.spark.runtime.quiet_logging import suppress_error_logs
 from pfspark.storage.backends.memory import Memory
 from pfspark.storage.backends.spark.location import Location
-from pfspark.storage.delta.history import Commit, HistoryReader, is_append_only, is_maintenance, overwrites
+from pfspark.storage.delta.history import Commit, is_append_only, is_maintenance, last_commits, overwrites
 from pfspark.storage.failures import SPARK_ERRORS, is_missing, read_error
 from pfspark.storage.sidecars.locks import UNKNOWN_VERSION
 
@@ -39,7 +39,6 @@ class SparkLog:
     def __init__(self, location: Location) -> None:
         self.memory = Memory()
         self._location = location
-        self._history = HistoryReader(location.name)
         self._last_commits: dict[str, Commit] = {}
         """The commit that `version` last found for each table."""
 
@@ -72,11 +71,11 @@ class SparkLog:
             return dict(zip(table_names, threads.map(self.version, table_names), strict=True))
 
     def _combines_lookups(self) -> bool:
-        return connect.saves_requests(self._location.spark)
+        return connect.accepts_subplans(self._location.spark)
 
     def _query_versions(self, names: Sequence[str]) -> dict[str, int]:
         def query() -> dict[str, int]:
-            commits = {commit["name"]: commit for commit in self._history.last_commits(self._location.spark, names, 1)}
+            commits = {commit["name"]: commit for commit in last_commits(self._location.spark, self._location.name, names, 1)}
             self._last_commits.update(commits)
             return {name: commit["version"] for name, commit in commits.items()}
 
@@ -96,7 +95,7 @@ class SparkLog:
         return []
 
     def _read_last_commits(self, name: str, count: int) -> Sequence[Commit]:
-        return self._history.last_commits(self._location.spark, [name], count)
+        return last_commits(self._location.spark, self._location.name, [name], count)
 
     def last_equivalent_version(self, name: str, version: int) -> int:
         """Return the latest version that differs from this one only by maintenance commits."""
