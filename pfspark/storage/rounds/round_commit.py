@@ -28,7 +28,6 @@ from pfspark.storage.rounds import abandoned_rounds, ledger_queries
 from pfspark.storage.rounds.ledger import LEDGER, REWRITTEN_TABLES, ROUND_TABLES, TXN_APP_ID, LedgerRow
 from pfspark.storage.rounds.ledger_summary import LedgerSummary
 from pfspark.storage.sidecars import locks
-from pfspark.storage.sidecars.writer_lock import Claim
 
 if TYPE_CHECKING:
     import pyarrow as pa
@@ -70,7 +69,8 @@ class LedgerWriter:
         """The last ledger row, or None if it is unknown."""
         self._snapshot: Snapshot | None = None
         """The snapshot of `last`, from `open` on."""
-        self._lock = tables.sidecars.writer_lock(Claim(self.name.rsplit(":", 1)[0], purpose == Purpose.ROUNDS, MAX_WAIT))
+        holder = self.name.rsplit(":", 1)[0]
+        self._lock = tables.sidecars.writer_lock(holder, runs_rounds=purpose == Purpose.ROUNDS, max_wait=MAX_WAIT)
 
     def check_lock(self) -> None:
         """Raise `OtherWriterError` if the file of the writer lock was deleted or replaced."""
@@ -111,7 +111,8 @@ class LedgerWriter:
         ledger_queries.check_rollback(self._tables)
         if previous.kind == RoundKind.COPIED:
             self.undo_interrupted_backup(previous)
-        self._require_intact(previous)
+        for table, file in self._tables.recovery.damage_before_round(previous):
+            raise damage_error(table, self._tables.where, file)
         self.last, self._snapshot = previous, snapshot
         now = datetime.now(UTC)
         row = LedgerRow(
@@ -131,11 +132,6 @@ class LedgerWriter:
         for name, version in self._tables.log.versions(row.versions.keys() & {*ROUND_TABLES}).items():
             if version > row.versions[name] and version > self._tables.log.last_equivalent_version(name, row.versions[name]):
                 self._tables.writer.restore_version(name, row.versions[name])
-
-    def _require_intact(self, row: LedgerRow) -> None:
-        """Raise `DamageError` if a file that the round `row` depends on is missing or incomplete."""
-        for table, file in self._tables.recovery.damage_before_round(row):
-            raise damage_error(table, self._tables.where, file)
 
     def record(self, row: LedgerRow) -> LedgerRow:
         """Append a row to the ledger, which commits its round.

@@ -1,1 +1,1 @@
-"""The files beside the tables of a local lake, such as locks and audit certificates."""
+"""The files beside the tables of a local lake, such as locks."""

@@ -7,7 +7,6 @@ import time
 from contextlib import suppress
 from datetime import timedelta
 from pathlib import Path
-from typing import NamedTuple
 
 from pfspark.errors import OtherWriterError
 from pfspark.storage.recovery import durability
@@ -18,36 +17,31 @@ from pfspark.storage.sidecars.sidecar_files import WRITER_LOCK
 LOCK_POLL_S = 0.1
 
 
-class Claim(NamedTuple):
-    """A request for the lock: the host and process, whether it is for rounds or maintenance, and how long these may wait."""
-
-    holder: str
-    runs_rounds: bool
-    max_wait: timedelta
-
-
 class WriterLock:
     """The lock, held from the construction until `release`."""
 
-    def __init__(self, lake_dir: Path, claim: Claim) -> None:
-        """Raise `OtherWriterError` if another writer holds the lock: at once, or after `max_wait` while `maintain` is running."""
-        self._lake_dir, self._holder = lake_dir, claim.holder
+    def __init__(self, lake_dir: Path, holder: str, *, runs_rounds: bool, max_wait: timedelta) -> None:
+        """Take the lock for rounds or for maintenance. `holder` names the host and the process.
+
+        Raise `OtherWriterError` if another writer holds the lock: at once, or after `max_wait` while `maintain` is running.
+        """
+        self._lake_dir, self._holder = lake_dir, holder
         self._file = open_lock_file(lake_dir / WRITER_LOCK)
         try:
-            self._acquire(claim)
+            self._acquire(runs_rounds, max_wait)
         except BaseException:
             self._file.close()
             raise
         self.require_in_place()
         self.record_ledger_version(parse_ledger_version(self._file.read(200)))
 
-    def _acquire(self, claim: Claim) -> None:
+    def _acquire(self, runs_rounds: bool, max_wait: timedelta) -> None:
         file, lake_dir = self._file, self._lake_dir
         if try_lock(file, lake_dir):
             return
-        deadline = time.monotonic() + claim.max_wait.total_seconds()
+        deadline = time.monotonic() + max_wait.total_seconds()
         holder = os.pread(file.fileno(), 200, 0).decode("utf-8", "replace").partition("\n")[0] or "unknown"
-        with locks.reporting_long_wait(f"{'maintenance' if claim.runs_rounds else 'rounds'} in {lake_dir} (process {holder})"):
+        with locks.reporting_long_wait(f"{'maintenance' if runs_rounds else 'rounds'} in {lake_dir} (process {holder})"):
             while True:
                 may_wait = locks.is_maintenance_announced(lake_dir) and time.monotonic() < deadline
                 if try_lock(file, lake_dir):
@@ -57,7 +51,7 @@ class WriterLock:
                         f"Another writer is running rounds in {lake_dir} (host and process: {holder}). Wait for it to finish, "
                         "or stop it. You can still query the lake and submit edits."
                     )
-                if claim.runs_rounds:
+                if runs_rounds:
                     locks.ask_maintenance_to_pause(lake_dir)
                 time.sleep(LOCK_POLL_S)
 

@@ -23,7 +23,7 @@ from pfspark.lake.reading.snapshots import open_reader
 from pfspark.query.reporting import html_report, overview
 from pfspark.spark.data.relation import Relation
 from pfspark.spark.execution.evaluator import Evaluator
-from pfspark.storage.sidecars import certificates, sidecar_files
+from pfspark.storage.sidecars import sidecar_files
 
 pytestmark = pytest.mark.integration
 
@@ -98,7 +98,7 @@ def test_report_shows_last_audit(gap_lake: Lake, report_data: html_report.Report
         return audit_text(html_report.render({**report_data, "audit": html_report.last_audit(snapshot)}).html)
 
     def with_certificate(digest: str = row.digest, **checks: int | None) -> str:
-        certificates.save(root, {"round": row.round, "ledger": digest, "checks": {"I1": 0, **checks}}, when)
+        snapshot.tables.sidecars.save_certificate({"round": row.round, "ledger": digest, "checks": {"I1": 0, **checks}}, when)
         return rendered()
 
     try:

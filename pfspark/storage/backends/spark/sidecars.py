@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from contextlib import AbstractContextManager, nullcontext
-from datetime import datetime
+from datetime import datetime, timedelta
 from typing import Any
 
 from pfspark.storage.sidecars.presence import Presence
-from pfspark.storage.sidecars.writer_lock import Claim, WriterLock
+from pfspark.storage.sidecars.writer_lock import WriterLock
 
 
 class Sidecars:
@@ -16,7 +16,7 @@ class Sidecars:
 
     has_locks = False
 
-    def writer_lock(self, claim: Claim) -> WriterLock | None:
+    def writer_lock(self, holder: str, *, runs_rounds: bool, max_wait: timedelta) -> WriterLock | None:
         """Take the lock that admits one writer of rounds, or return None if there are no locks."""
         return None
 
