@@ -113,11 +113,7 @@ class LocalFiles(Files):
 
     def copy_into(self, target: Files) -> FileCopy | None:
         """Return the copy of these files into another location, or None if that takes no files."""
-        return target.copy_of(self._path)
-
-    def copy_of(self, source: Path) -> FileCopy:
-        """Return the copy of another local directory into this one."""
-        return FileCopy(source, self._path)
+        return FileCopy(self._path, target._path) if isinstance(target, LocalFiles) else None
 
 
 def _clear_half_created(table_dir: Path) -> None:

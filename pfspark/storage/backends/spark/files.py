@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
 from enum import Enum, auto
-from pathlib import Path
 
 from pfspark.model.constants import RoundKind
 from pfspark.storage.backends.spark.location import Location
@@ -72,10 +71,6 @@ class Files:
 
     def copy_into(self, target: Files) -> FileCopy | None:
         """Return the copy of these files into another location, or None if only the rows can be copied (`backup_rows`)."""
-        return None
-
-    def copy_of(self, source: Path) -> FileCopy | None:
-        """Return the copy of a local directory into this location, or None if only its rows can be copied."""
         return None
 
 
