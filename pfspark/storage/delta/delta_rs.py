@@ -221,27 +221,17 @@ def dataset(table_dir: Path, version: int | None, row_filter: pc.Expression) -> 
 
     The dataset has only the columns of the filter: converting the statistics of all takes as long as reading a small file.
     """
-    import pyarrow.dataset as ds
-    import pyarrow.fs as fs
-
     with open_plain(table_dir, version) as table:
         columns = pa.schema(referenced(pa.schema(table.schema().to_arrow()), row_filter))
         actions = pa.table(table.get_add_actions(flatten=True))
     wanted = {"path", *(f"{kind}.{name}" for kind in ("min", "max", "null_count") for name in columns.names)}
     files = actions.select([name for name in actions.column_names if name in wanted]).to_pylist()
     # delta-rs would open files as Python objects. An Arrow thread that releases one during shutdown aborts the process.
-    parquet, local = ds.ParquetFileFormat(), fs.LocalFileSystem()
-    fragments = [parquet.make_fragment(str(table_dir / each["path"]), local, _bounds(each, columns)) for each in files]
-    return ds.FileSystemDataset(fragments, columns, parquet, local)
+    return statistics.dataset({str(table_dir / each["path"]): each for each in files}, _bounds, columns)
 
 
-def _bounds(file: Mapping[str, Any], columns: pa.Schema) -> pc.Expression:
-    return statistics.guarantee(
-        {
-            each: (file.get(f"min.{each.name}"), file.get(f"max.{each.name}"), file.get(f"null_count.{each.name}"))
-            for each in columns
-        }
-    )
+def _bounds(file: Mapping[str, Any], column: pa.Field) -> statistics.Bounds:
+    return file.get(f"min.{column.name}"), file.get(f"max.{column.name}"), file.get(f"null_count.{column.name}")
 
 
 def _read_matching(source: ds.Dataset, schema: pa.Schema, row_filter: pc.Expression) -> pa.Table:

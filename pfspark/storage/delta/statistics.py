@@ -6,10 +6,13 @@ import sys
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from datetime import datetime, timedelta
-from typing import Any, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar
 
 import pyarrow as pa
 import pyarrow.compute as pc
+
+if TYPE_CHECKING:
+    import pyarrow.dataset as ds
 
 T = TypeVar("T")
 
@@ -37,11 +40,17 @@ def candidates(
     parts: Sequence[T], bounds: Callable[[T, pa.Field], Bounds], row_filter: pc.Expression, columns: pa.Schema
 ) -> list[T]:
     """Return the files or row groups whose statistics allow a match. `columns` are the columns that the filter reads."""
+    # Arrow evaluates guarantees only for the fragments of a dataset. These are never opened.
+    numbered = dataset({str(index): part for index, part in enumerate(parts)}, bounds, columns)
+    return [parts[int(each.path)] for each in numbered.get_fragments(row_filter)]
+
+
+def dataset(files: Mapping[str, T], bounds: Callable[[T, pa.Field], Bounds], columns: pa.Schema) -> ds.Dataset:
+    """Return a dataset of local files, given by their paths, that a filter on these `columns` can skip."""
     import pyarrow.dataset as ds
     import pyarrow.fs as fs
 
-    # Arrow evaluates guarantees only for the fragments of a dataset. These are never opened.
     parquet, local = ds.ParquetFileFormat(), fs.LocalFileSystem()
-    guarantees = (guarantee({column: bounds(part, column) for column in columns}) for part in parts)
-    fragments = [parquet.make_fragment(str(index), local, each) for index, each in enumerate(guarantees)]
-    return [parts[int(each.path)] for each in ds.FileSystemDataset(fragments, columns, parquet, local).get_fragments(row_filter)]
+    guarantees = {path: guarantee({column: bounds(file, column) for column in columns}) for path, file in files.items()}
+    fragments = [parquet.make_fragment(path, local, each) for path, each in guarantees.items()]
+    return ds.FileSystemDataset(fragments, columns, parquet, local)

@@ -9,21 +9,15 @@ from collections.abc import Callable, Collection, Iterator, Sequence
 from pathlib import Path
 
 import pyarrow as pa
-import pyarrow.parquet as pq
 
 from pfspark.spark.data.conversion import arrow_schema_of, schema_of
 from pfspark.spark.data.relation import Relation
 from pfspark.storage.backends.backend import Backend
-from pfspark.storage.delta import delta_rs
 from pfspark.storage.delta.delta_log import Log
-from pfspark.storage.delta.fallback import attempt
 from pfspark.storage.failures import write_error
-from pfspark.storage.recovery import log_files
+from pfspark.storage.recovery import file_repair, log_files
 from pfspark.storage.sidecars.locks import append_lock
 from pfspark.storage.sidecars.sidecar_files import DAMAGED
-
-QUARANTINE = DAMAGED
-"""The directory in `content` to which corrupt files are moved. Delta's VACUUM skips names that start with an underscore."""
 
 
 def damaged(tables: Backend, reported: str) -> list[str]:
@@ -51,24 +45,7 @@ def remove(tables: Backend, names: Collection[str], salvage: Callable[[Relation]
 
 
 def _row_groups(path: Path) -> Iterator[pa.Table | None]:
-    """Yield the rows of each row group, and None for each part of the file that cannot be read."""
-    file = None
-    with attempt("open", path):
-        file = pq.ParquetFile(path, coerce_int96_timestamp_unit="us", pre_buffer=False)
-    if file is None:
-        yield None
-        return
-    with file:
-        for index in range(file.num_row_groups):
-            yield _row_group(file, index, path)
-
-
-def _row_group(file: pq.ParquetFile, index: int, path: Path) -> pa.Table | None:
-    with attempt("read a row group of", path):
-        rows = delta_rs.conform(file.read_row_group(index, use_threads=False), arrow_schema_of("content"))
-        rows.validate(full=True)
-        return rows
-    return None
+    return file_repair.row_groups(path, arrow_schema_of("content"))
 
 
 def _drop(lake: Path, files: Sequence[Path]) -> None:
@@ -76,6 +53,6 @@ def _drop(lake: Path, files: Sequence[Path]) -> None:
     table_dir = lake / "content"
     with append_lock(lake):
         for path in filter(Path.exists, files):
-            (table_dir / QUARANTINE).mkdir(exist_ok=True)
-            path.rename(table_dir / QUARANTINE / path.name)
+            (table_dir / DAMAGED).mkdir(exist_ok=True)  # Delta's VACUUM skips names that start with an underscore
+            path.rename(table_dir / DAMAGED / path.name)
         log_files.write_repair_commit(table_dir, Log(table_dir).latest + 1, (str(path.relative_to(table_dir)) for path in files))

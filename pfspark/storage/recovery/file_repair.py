@@ -101,11 +101,25 @@ class _Inspector:
 
 def is_readable(path: Path) -> bool:
     """Return whether all rows of a Parquet file can be decoded."""
-    with attempt("decode", path), pq.ParquetFile(path, coerce_int96_timestamp_unit="us", pre_buffer=False) as file:
+    return all(rows is not None for rows in row_groups(path))
+
+
+def row_groups(path: Path, schema: pa.Schema | None = None) -> Iterator[pa.Table | None]:
+    """Yield the rows of each row group, with any `schema`, and None for each part of the file that cannot be read."""
+    with attempt("open", path), pq.ParquetFile(path, coerce_int96_timestamp_unit="us", pre_buffer=False) as file:
         for index in range(file.num_row_groups):
-            file.read_row_group(index, use_threads=False).validate(full=True)
-        return True
-    return False
+            yield _row_group(file, index, path, schema)
+        return
+    yield None
+
+
+def _row_group(file: pq.ParquetFile, index: int, path: Path, schema: pa.Schema | None) -> pa.Table | None:
+    with attempt("read a row group of", path):
+        stored = file.read_row_group(index, use_threads=False)
+        rows = stored if schema is None else delta_rs.conform(stored, schema)
+        rows.validate(full=True)
+        return rows
+    return None
 
 
 def damaged_files(lake: Path, name: str) -> list[Damage]:
