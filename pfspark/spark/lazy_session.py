@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from threading import Lock
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from pyspark.sql import SparkSession
+
+    from pfspark.spark.data.conversion import Session
 
 Check = Callable[[], bool]
 
@@ -25,3 +28,25 @@ class LazySession:
     def __call__(self) -> SparkSession:
         """Start the session."""
         return self._start(lambda: any(check() for check in self.checks))
+
+
+class SessionHolder:
+    """Holds a session, or the function that starts one. Threads may share an instance."""
+
+    def __init__(self, spark: Session, prepare: Callable[[SparkSession], SparkSession] = lambda spark: spark) -> None:
+        """`prepare` is applied to the session once: now, or when it is started."""
+        self._spark = spark if callable(spark) else prepare(spark)
+        self._prepare, self._session_lock = prepare, Lock()
+
+    @property
+    def spark(self) -> SparkSession:
+        """The session, started when it is first needed."""
+        with self._session_lock:
+            if callable(self._spark):
+                self._spark = self._prepare(self._spark())
+            return self._spark
+
+    @property
+    def session(self) -> Session:
+        """The session, or a function that starts it if it has not been needed yet."""
+        return (lambda: self.spark) if callable(self._spark) else self._spark

@@ -6,7 +6,6 @@ from collections.abc import Iterator, Mapping, Sequence
 from functools import reduce
 from itertools import islice
 from operator import and_
-from threading import Lock
 from typing import Any, cast
 
 import pyarrow as pa
@@ -22,6 +21,7 @@ from pfspark.spark.data.relation import Fetched, Relation, Unfetched, conformed
 from pfspark.spark.execution.scheduler import collect, evaluate, result_schema
 from pfspark.spark.graph.dag import Node, node
 from pfspark.spark.graph.traversal import steps
+from pfspark.spark.lazy_session import SessionHolder
 from pfspark.spark.scratch import leases, scopes
 from pfspark.spark.scratch.checkpoint import CHECKPOINTS, Materializer, fetch_all_if_small, fetch_if_few, rebound
 
@@ -38,7 +38,7 @@ EAGER_ROWS = 2_000
 """Maximum rows of each input of a query that is computed at once, rather than returned as a lazy plan."""
 
 
-class Evaluator:
+class Evaluator(SessionHolder):
     """Runs graphs whose inputs are `Relation.node` values. Spark is started when the first step needs it.
 
     The `run` methods and `plan` turn a node into a `Relation`. The `dataframe` methods hand a result to Spark's own API, and
@@ -47,21 +47,8 @@ class Evaluator:
 
     def __init__(self, spark: Session, materializer: Materializer = CHECKPOINTS) -> None:
         """`spark` is a session or a function that starts one."""
-        self._spark, self.materializer = spark, materializer
-        self._session_lock = Lock()
-
-    @property
-    def spark(self) -> SparkSession:
-        """The session."""
-        with self._session_lock:
-            if callable(self._spark):
-                self._spark = self._spark()
-            return self._spark
-
-    @property
-    def session(self) -> Session:
-        """The session, or a function that starts it."""
-        return (lambda: self.spark) if callable(self._spark) else self._spark
+        super().__init__(spark)
+        self.materializer = materializer
 
     def run_all(self, outputs: Mapping[str, DataFrame], inputs: Mapping[str, Relation] | None = None) -> dict[str, Relation]:
         """Materialize several nodes, computing shared steps once. `inputs` binds the graph's named sources."""
