@@ -64,10 +64,10 @@ class Tables(Backend):
         table_creation.prepare_location(tables)
         if risk := storage_risk(tables.where, lambda: tables.spark):
             logger.warning("%s", risk)
-        retention = table_creation.retention_for(history)
         with tables.location.threads() as threads:
-            created = threads.map(lambda name: table_creation.create(tables, name, retention), TABLES)
-            is_new = dict(zip(TABLES, created, strict=True))
+            is_new = dict(
+                zip(TABLES, threads.map(lambda name: table_creation.create(tables, name, history), TABLES), strict=True)
+            )
         tables.access.protect(TABLES)
         now = datetime.now(UTC)
         versions = {name: INITIAL_VERSION if is_new[name] else tables.log.version(name) for name in TABLES if name != LEDGER}

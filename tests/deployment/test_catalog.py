@@ -206,7 +206,7 @@ def test_catalog_error_reports_its_cause(spark: SparkSession, tmp_path: Path) ->
         (tmp_path / "stores").mkdir()
         (tmp_path / "stores" / "theirs").write_text("x")
         with pytest.raises(LakeError, match=r"`stores` in spark_catalog\.taken could not be written: .*not empty"):
-            table_creation.create(Tables(spark, "spark_catalog.taken"), "stores", table_creation.retention_for(timedelta(days=30)))
+            table_creation.create(Tables(spark, "spark_catalog.taken"), "stores", timedelta(days=30))
     finally:
         spark.sql("DROP SCHEMA spark_catalog.taken CASCADE")
 
@@ -216,7 +216,7 @@ def test_failed_time_travel_reports_its_cause(schema: str, spark: SparkSession) 
     """Covers a table that is behind the ledger, a table without time travel and a missing table."""
     spark.sql(f"CREATE SCHEMA {schema}")
     tables = Tables(spark, schema)
-    table_creation.create(tables, "stores", table_creation.retention_for(timedelta(days=30)))
+    table_creation.create(tables, "stores", timedelta(days=30))
     row = LedgerRow(round=3, kind=RoundKind.PLAYED, writer="w", began=START, ended=START, versions={}, cursors={})
     past = Snapshot(tables, row, LedgerSummary(), user_table_versions={"stores": 7})
     with pytest.raises(DamageError, match=r"`stores` in .* cannot be read: its file _delta_log/0+7\.json is missing"):
@@ -237,7 +237,7 @@ def test_delete_retries_after_concurrent_append(schema: str, spark: SparkSession
     """A concurrent append makes a Delta delete fail. The retry must keep the appended rows."""
     spark.sql(f"CREATE SCHEMA {schema}")
     tables = Tables(spark, schema)
-    table_creation.create(tables, "content", table_creation.retention_for(timedelta(days=30)))
+    table_creation.create(tables, "content", timedelta(days=30))
     body = {"body": b"x", "size": 1, "at": START - timedelta(days=30)}
     tables.writer.append("content", rows_of("content", [{"hash": "old", **body}]))
     original, posted = tables.commits.retrying, []

@@ -322,7 +322,7 @@ def test_catalog_lake(spark, tmp_path):
 def test_catalog_table_without_its_log_is_dropped(spark):
     tables = Tables(spark, f"spark_catalog.mapping_{uuid4().hex}")
     tables.location.create()
-    table_creation.create(tables, IMAP_MAPPING, table_creation.retention_for(timedelta(days=1)))
+    table_creation.create(tables, IMAP_MAPPING, timedelta(days=1))
     location = spark.sql(f"DESCRIBE DETAIL {tables.name(IMAP_MAPPING)}").first()["location"].removeprefix("file:")
     shutil.rmtree(Path(location) / LOG)
     remedies = optional_tables.plan(tables, CHECKPOINTS)

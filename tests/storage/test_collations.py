@@ -25,7 +25,7 @@ def stored_definitions(spark, lake_path, schema, clause):
     spark.sql(f"CREATE SCHEMA {schema} {clause}")
     try:
         tables = Tables(spark, schema)
-        table_creation.create(tables, "changes", table_creation.retention_for(timedelta(days=30)))
+        table_creation.create(tables, "changes", timedelta(days=30))
         _kept = scratch.Scratch(tables)._write_scratch_data(empty_frame(spark, "changes"))
         with PublicationTarget(Tables(spark, str(lake_path)), schema).opened("lake"):
             pass

@@ -495,7 +495,7 @@ def test_spark_writes_if_hard_links_are_unsupported(spark: SparkSession, tmp_pat
     monkeypatch.setattr(os, "link", refuse)
     monkeypatch.setattr(hard_links, "_by_device", {})
     tables = Tables(spark, tmp_path)
-    table_creation.create(tables, "links", table_creation.retention_for(timedelta(days=30)))
+    table_creation.create(tables, "links", timedelta(days=30))
     tables.writer.append("links", rows("links"))
     assert ["Apache-Spark" in commit["engineInfo"] for commit in delta_rs.commits(tmp_path / "links", 2)] == [True, True]
     assert tables.reader.count("links") == 3 and not [*tmp_path.rglob("*.tmp")]

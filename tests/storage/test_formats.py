@@ -163,7 +163,7 @@ def test_adding_tables_to_a_schema(spark: SparkSession, tmp_path: Path) -> None:
     spark.sql(f"CREATE SCHEMA upgraded LOCATION '{tmp_path}'")
     try:
         tables = Tables(spark, "spark_catalog.upgraded")
-        table_creation.create(tables, "rounds", table_creation.retention_for(timedelta(days=100)))
+        table_creation.create(tables, "rounds", timedelta(days=100))
         spark.sql("CREATE TABLE upgraded.hierarchy (manager string) USING parquet")
         with pytest.raises(LakeError, match="needs a table named `hierarchy`"):
             table_creation.add_tables(tables, STATE_TABLES)

@@ -43,7 +43,7 @@ def some_tables(path: Path, spark: SparkSession) -> None:
     half_a_commit(path, spark)
     unfinished = Tables(spark, path)
     for name in ("rounds", "changes"):
-        table_creation.create(unfinished, name, table_creation.retention_for(timedelta(days=30)))
+        table_creation.create(unfinished, name, timedelta(days=30))
     (path / "rounds" / "part-00000-4f1d.snappy.parquet").write_bytes(b"a row that never came")
 
 
@@ -64,7 +64,7 @@ def test_init_adds_missing_first_organization(
 ) -> None:
     path = copy_new_lake("lake")
     shutil.rmtree(path / "organizations")
-    table_creation.create(Tables(spark, path), "organizations", table_creation.retention_for(timedelta(days=30)))
+    table_creation.create(Tables(spark, path), "organizations", timedelta(days=30))
     run("init", "--lake", str(path), stderr="Created organization main")
     run("init", "--lake", str(path), code=2, stderr="Organization 'main' already exists")
 
@@ -152,7 +152,7 @@ def test_python_and_spark_resolve_location_identically(spark: SparkSession, tmp_
     try:
         assert Tables(spark, f"{tmp_path}/a").location.path is None
         local = Tables(spark, f"file:{tmp_path}/a")
-        table_creation.create(local, "agenda", table_creation.retention_for(timedelta(days=30)))
+        table_creation.create(local, "agenda", timedelta(days=30))
         assert local.reader.read_raw("agenda").count() == 0
     finally:
         hadoop.set("fs.defaultFS", before)

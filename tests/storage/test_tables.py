@@ -447,7 +447,7 @@ def test_interrupted_creation_is_reported_and_can_be_repeated(spark: SparkSessio
     path = tmp_path / "lake"
     unfinished = Tables(spark, path)
     for name in ("rounds", "changes"):
-        table_creation.create(unfinished, name, table_creation.retention_for(timedelta(days=30)))
+        table_creation.create(unfinished, name, timedelta(days=30))
     with pytest.raises(LakeError, match="did not finish"):
         Tables.open(spark, path)
     assert Tables.create(spark, path).snapshot().row.round == 1
@@ -455,7 +455,7 @@ def test_interrupted_creation_is_reported_and_can_be_repeated(spark: SparkSessio
 
 def test_special_characters_in_location_are_quoted(spark: SparkSession, tmp_path: Path) -> None:
     unfinished = Tables(spark, tmp_path / "it's `odd`; DROP")
-    table_creation.create(unfinished, "agenda", table_creation.retention_for(timedelta(days=30)))
+    table_creation.create(unfinished, "agenda", timedelta(days=30))
     assert unfinished.reader.read_raw("agenda").count() == 0
     log = tmp_path / "it's `odd`; DROP" / "agenda" / "_delta_log" / "00000000000000000000.json"
     assert json.loads(log.read_text().splitlines()[0])

@@ -38,8 +38,7 @@ def prepare(source: Tables, target: Tables, identity: str) -> bool:
         if any(target.log.exists(name) for name in TABLES):
             return False
         table_creation.prepare_location(target)
-        table_creation.create(target, LEDGER, {**table_creation.retention(source), SOURCE_PROPERTY: identity})
-        target.access.protect([LEDGER])
+        table_creation.create_like(target, LEDGER, source, {SOURCE_PROPERTY: identity})
     if target.log.properties(LEDGER).get(SOURCE_PROPERTY) != identity:
         return False
     table_creation.add_tables(target, TABLES)

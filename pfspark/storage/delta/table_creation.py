@@ -37,6 +37,15 @@ The maximum is below `UNLIMITED`, which marks the tables of a backup.
 """
 
 
+def create(tables: Backend, name: str, history: timedelta) -> bool:
+    """Create an empty table that retains `history` for time travel. Return False if an empty lake table is reused instead.
+
+    Raises:
+        LakeError: If a different table has that name, or the table cannot be written.
+    """
+    return _create(tables, name, _retention_for(history))
+
+
 def set_history(tables: Backend, history: timedelta) -> None:
     """Change how long the tables of a lake retain past rounds. The next maintenance deletes what is older.
 
@@ -49,7 +58,7 @@ def set_history(tables: Backend, history: timedelta) -> None:
         LakeError: If a table cannot be altered.
     """
     validate_history(history)
-    wanted = retention_for(history)
+    wanted = _retention_for(history)
     # Older formats have no state tables.
     names = [name for name in TABLES if name != LEDGER and (name not in STATE_TABLES or tables.log.exists(name))]
     optional = [name for name in optional_tables(tables) if name != IMAP_MAPPING]
@@ -68,7 +77,7 @@ def shorten_mapping_history(tables: Backend) -> None:
     Raises:
         LakeError: If the table cannot be altered.
     """
-    if not (wanted := retention_for(MIN_HISTORY)).items() <= tables.log.properties(IMAP_MAPPING).items():
+    if not (wanted := _retention_for(MIN_HISTORY)).items() <= tables.log.properties(IMAP_MAPPING).items():
         tables.settings.update(IMAP_MAPPING, wanted)
 
 
@@ -81,9 +90,14 @@ def validate_history(history: timedelta) -> None:
         )
 
 
-def retention_for(history: timedelta) -> dict[str, str]:
-    """Return the properties of a table that retains `history` for time travel."""
+def _retention_for(history: timedelta) -> dict[str, str]:
     return dict.fromkeys(RETENTION, f"interval {max(1, round(history.total_seconds() / 3600))} hours")
+
+
+def create_like(tables: Backend, name: str, model: Backend, extra_properties: Mapping[str, str]) -> None:
+    """Create an empty table with the history retention of the ledger of `model`."""
+    _create(tables, name, {**retention(model), **extra_properties})
+    tables.access.protect([name])
 
 
 def retain_versions(tables: Backend, name: str) -> None:
@@ -123,17 +137,13 @@ def definition(tables: Backend, table: Table, properties: Mapping[str, str]) -> 
     return f"({columns}) USING DELTA{collation} COMMENT {comment} {quoting.table_properties(properties)}"
 
 
-def create(tables: Backend, name: str, properties: Mapping[str, str]) -> bool:
-    """Create a lake table, with delta-rs if possible and otherwise with Spark. Return False if an existing table is reused.
-
-    Raises:
-        LakeError: If a different table has that name, or the table cannot be written.
-    """
+def _create(tables: Backend, name: str, properties: Mapping[str, str]) -> bool:
+    """Create a lake table, with delta-rs if possible and otherwise with Spark. Return False if an existing table is reused."""
     table = STORED_TABLES[name]
     settings = {
         "delta.checkpointInterval": str(delta_log.CHECKPOINT_INTERVAL),
         **properties,
-        **(retention_for(MIN_HISTORY) if name == IMAP_MAPPING else {}),  # see `shorten_mapping_history`
+        **(_retention_for(MIN_HISTORY) if name == IMAP_MAPPING else {}),  # see `shorten_mapping_history`
         "delta.enableChangeDataFeed": str(name == "edits").lower(),
         **tables.settings.required(name),
     }
@@ -162,7 +172,7 @@ def add_tables(tables: Backend, names: Iterable[str]) -> None:
         properties = retention(tables)
         for name in missing:
             tables.hook(f"before creating {name}")
-            create(tables, name, properties)
+            _create(tables, name, properties)
         tables.access.protect(missing)
 
 
