@@ -6,16 +6,14 @@ from collections.abc import Collection
 
 import pyarrow as pa
 import pyarrow.compute as pc
-from pyspark.sql import DataFrame
 
 from pfspark.model.constants import HIERARCHY_ACTIONS, PARENT
 from pfspark.model.keys import EDIT_KEY
 from pfspark.query.lookup import Lookup
 from pfspark.query.state import store_state
-from pfspark.rules import intake, scheduling
+from pfspark.rules import intake, rollback, scheduling
 from pfspark.spark.data.matches import Match
 from pfspark.spark.data.relation import Relation
-from pfspark.spark.graph.dag import rule
 
 
 def edits(lookup: Lookup, org: str, **matches: Match) -> Relation:
@@ -32,7 +30,8 @@ def edits(lookup: Lookup, org: str, **matches: Match) -> Relation:
             receipts = lookup.snapshot.relation("receipts", cache=True)
         else:
             receipts = lookup.history("receipts", *EDIT_KEY, "at", org=org, edit_id=rows["edit_id"].to_pylist())
-        node = _not_ingested(node, ingested=scheduling.remembered_edit_ids(receipts.node, memory=lookup.edit_memory.node))
+        ingested = scheduling.remembered_edit_ids(receipts.node, memory=lookup.edit_memory.node)
+        node = rollback.except_by(node, others=ingested, key=EDIT_KEY)
     changes = lookup.state.relation("changes") if rows is None else _changes(lookup, org, _referenced(rows))
     return lookup.evaluator.run(store_state.with_ids(node, names=intake.referenced_ids(changes.node, edits=matching.node)))
 
@@ -59,8 +58,3 @@ def _changes(lookup: Lookup, org: str, edit_ids: Collection[str]) -> Relation:
 def _referenced(rows: pa.Table) -> set[str]:
     columns = rows["folder"], rows["item"], pc.map_lookup(rows["properties"].combine_chunks(), PARENT, "last")
     return {value[1:] for column in columns for value in column.unique().drop_null().to_pylist() if value.startswith("@")}
-
-
-@rule(amends="edits", needs=("ingested",))
-def _not_ingested(edits: DataFrame, *, ingested: DataFrame) -> DataFrame:
-    return edits.join(ingested, list(EDIT_KEY), "left_anti").select(*edits.columns)

@@ -7,13 +7,13 @@ from pyspark.sql import functions as F
 
 from pfspark import cnset
 from pfspark.model.constants import HIERARCHY, LIVE, PARENT, REINGESTED_PREFIX, Entry, ReplicaStatus
+from pfspark.model.edit_ids import REINGESTED_PATTERN
 from pfspark.model.keys import EDIT_KEY, FOLDER_KEY, ORIGIN_KEY, REPLICA_KEY, REPLICA_RANGE_KEY, STORE_KEY
 from pfspark.rules import state
 from pfspark.rules.edit_refs import as_base, bases_of
 from pfspark.spark.graph.dag import rule
 
 _RANGE = (*ORIGIN_KEY, "cn_min", "cn_max")
-_PREFIXES = f"^({REINGESTED_PREFIX})+"
 
 
 @rule("ranges", adds="due timestamp, certain boolean", inline=True)
@@ -69,7 +69,7 @@ def new_ids(changes: DataFrame, *, receipts: DataFrame) -> DataFrame:
     The original ID gets as many `again:` prefixes as it takes to reach an ID without a receipt. An interrupted restore therefore
     repeats the same IDs, and an edit that was lost twice is resubmitted once (R132).
     """
-    original = F.regexp_replace("edit_id", _PREFIXES, "")
+    original = F.regexp_replace("edit_id", REINGESTED_PATTERN, "")
     prefixes = ((F.length("edit_id") - F.length(original)) / len(REINGESTED_PREFIX)).cast("int")
     earlier = receipts.where(F.col("edit_id").startswith(REINGESTED_PREFIX))
     used = earlier.groupBy("org", original.alias("original")).agg(F.collect_set(prefixes).alias("used"))

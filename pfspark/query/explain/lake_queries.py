@@ -190,8 +190,8 @@ def _send_intervals(reader: SnapshotReader) -> dict[tuple[str, str], timedelta]:
 def candidate_sources(reader: SnapshotReader, requests: Sequence[JsonRecord]) -> list[JsonRecord]:
     """Return the sources that were considered for backfill requests of the snapshot's round, best first."""
     evaluator, requested = reader.replication.evaluator, Relation.of(requests, INTERMEDIATE_SCHEMAS["ranges"].ddl).node
-    current_round = Relation.of([{"round": reader.snapshot.row.round}], "round bigint")
-    earlier_events = _of_other_rounds(_since_restored(reader, "backfill"), rounds=current_round.node)
+    events = reader.snapshot.relation("backfill", cache=True).where(lambda column: column("round") != reader.snapshot.row.round)
+    earlier_events = state_rebuild.since_restored(events.node, restored=last_restores(reader.snapshot).node)
     candidates = source_candidates.candidates(
         requested,
         reader.replication.restricted(evaluator.run(scope.distinct_folders(requested))),
@@ -199,8 +199,3 @@ def candidate_sources(reader: SnapshotReader, requests: Sequence[JsonRecord]) ->
         clock=Relation.of(reader.clock(reader.at), schema_of("clock")).node,
     )
     return list(evaluator.collect(candidates).sort_by("rank").to_pylist())
-
-
-@rule(like="rows", inline=True)
-def _of_other_rounds(rows: DataFrame, *, rounds: DataFrame) -> DataFrame:
-    return rows.join(rounds, "round", "left_anti")

@@ -12,7 +12,7 @@ from pyspark.sql import functions as F
 
 from pfspark import cnset
 from pfspark.model.constants import HIERARCHY, Entry, ReplicaStatus
-from pfspark.model.keys import FOLDER_KEY, ORIGIN_KEY, REPLICA_KEY, STORE_KEY
+from pfspark.model.keys import FOLDER_KEY, ORIGIN_KEY, STORE_KEY
 from pfspark.model.output_schemas import JsonRecord
 from pfspark.query.json_records import format_time
 from pfspark.query.state import store_state
@@ -22,7 +22,7 @@ from pfspark.replication.hosts.polling import READ_ERRORS
 from pfspark.replication.hosts.topology import Hosts
 from pfspark.replication.recovery import store_keys
 from pfspark.replication.state import ReplicationState, organizations
-from pfspark.rules import removal
+from pfspark.rules import agenda, removal
 from pfspark.rules import state as state_rules
 from pfspark.rules.dataframe_ops import union_all
 from pfspark.rules.scope import distinct_folders
@@ -147,7 +147,7 @@ def unread_stores(state: ReplicationState, org: str) -> dict[str, str]:
 def kept_replicas(state: ReplicationState, org: str, peers: Sequence[Peer]) -> int:
     """Count the released replicas that cannot be erased, because no readable host has a copy of all their changes."""
     evaluator = state.evaluator
-    released = evaluator.run(_released(state.restricted(organizations([org])).node("replicas")))
+    released = evaluator.run(agenda.to_erase(state.restricted(organizations([org])).node("replicas")))
     if released.is_empty:
         return 0
     all_hosts = with_peers(state, peers, HOLDINGS, evaluator.run(distinct_folders(released.node)))
@@ -215,11 +215,6 @@ def has_unknown_folders(state: ReplicationState, peer: Snapshot, org: str) -> bo
     """Return whether a peer has a folder that no local store knows."""
     peer_state = committed_state(peer, state.materializer).restricted(organizations([org]))
     return not state.evaluator.run(_unknown_folders(peer_state.node("hierarchy"), known=state.node("hierarchy"))).is_empty
-
-
-@rule("keys")
-def _released(replicas: DataFrame) -> DataFrame:
-    return replicas.where(F.col("standing") == ReplicaStatus.DELETE_NOW).select(*REPLICA_KEY)
 
 
 @rule("org string, store string")

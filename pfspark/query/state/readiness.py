@@ -21,6 +21,7 @@ from pfspark.query.lookup import Lookup
 from pfspark.query.state import store_state
 from pfspark.rules import source_ranking, status
 from pfspark.rules.dataframe_ops import in_folders
+from pfspark.rules.edit_refs import peer_of
 from pfspark.spark.data.relation import Relation
 from pfspark.spark.graph.dag import rule
 
@@ -113,8 +114,7 @@ def _founders(properties: DataFrame) -> DataFrame:
     """Return the stores that have been on a folder's replica list since its creation, with the label of its `creator`."""
     is_original = cnset.number_of("stamp.origin", "stamp.cn") == F.col("folder")
     listings = properties.where(F.col("property").startswith(REPLICA_PREFIX) & is_original)
-    peer = F.substr("property", F.lit(len(REPLICA_PREFIX) + 1))
-    return listings.select(*REPLICA_KEY, peer.alias("peer"), F.col("stamp.origin").alias("creator"))
+    return listings.select(*REPLICA_KEY, peer_of(F.col("property")).alias("peer"), F.col("stamp.origin").alias("creator"))
 
 
 @rule("keys", adds="peer string, creator string, since timestamp")

@@ -17,6 +17,7 @@ from pfspark.errors import LakeError
 from pfspark.model.constants import RoundKind
 from pfspark.model.schemas import TABLES
 from pfspark.replication.hosts.polling import REMEDY, require_sealed
+from pfspark.rules.rollback import except_by
 from pfspark.spark.data.conversion import struct
 from pfspark.spark.data.relation import Columns, Relation
 from pfspark.spark.execution.evaluator import PUSHED_KEYS, Evaluator
@@ -69,7 +70,7 @@ def intact_rows(evaluator: Evaluator, snapshot: Snapshot, name: str, rounds: Rou
     excluded = Relation.of(({"round": number} for number in damaged), "round bigint")
     others = f" and {len(damaged) - 1} more" if len(damaged) > 1 else ""
     damage = f"its table `{name}` does not match its ledger in round {min(damaged)}{others}"
-    return Verified(evaluator.run_or_plan(_except_rounds(rows.node, rounds=excluded.node)), damage)
+    return Verified(evaluator.run_or_plan(except_by(rows.node, others=excluded.node, key=("round",))), damage)
 
 
 def table_damage(evaluator: Evaluator, snapshot: Snapshot, name: str) -> str | None:
@@ -158,11 +159,6 @@ def _unmatched(rows: DataFrame, recorded: DataFrame, *, table: str, rewrite: int
     empty = F.lit(digests.EMPTY_DIGEST)
     differs = F.coalesce("digest", empty) != F.coalesce(F.try_element_at("facts", F.lit(table)), empty)
     return recorded.join(actual, "round", "full").where(differs).select(*recorded.columns)
-
-
-@rule(like="rows")
-def _except_rounds(rows: DataFrame, *, rounds: DataFrame) -> DataFrame:
-    return rows.join(rounds, "round", "left_anti").select(*rows.columns)
 
 
 @rule("first bigint, last bigint, only array<bigint>")
