@@ -7,6 +7,7 @@ Every decision is delegated to the code that makes it in a round: gaps, request 
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from functools import cache
 
 from pyspark.sql import Column, DataFrame
 from pyspark.sql import functions as F
@@ -16,12 +17,15 @@ from pfspark.model.constants import VERIFICATION_FAILURES, Cause, Entry, Message
 from pfspark.model.intermediate_schemas import INTERMEDIATE_SCHEMAS
 from pfspark.model.keys import FOLDER_KEY, ORIGIN_KEY, REPLICA_KEY, REPLICA_ORIGIN_KEY, REPLICA_RANGE_KEY, STORE_KEY
 from pfspark.query.explain import evidence
+from pfspark.query.state import store_state
 from pfspark.replication.phases.gap_detection import choose_sources, detect_gaps
 from pfspark.replication.phases.send_cycle import plan_send_cycle
 from pfspark.replication.phases.state_update import OwnCnsets, compare_with_sources
+from pfspark.replication.state import ReplicationState
 from pfspark.rules import addressing, items, sending, state, status
 from pfspark.rules.dataframe_ops import in_ranges, materialized, union_all
 from pfspark.rules.suspension import is_suspended_content
+from pfspark.spark.data.relation import Relation
 from pfspark.spark.graph.dag import rule
 
 DETAIL_COLUMNS = tuple(name for name in INTERMEDIATE_SCHEMAS["explained"].names if name not in REPLICA_RANGE_KEY)
@@ -35,25 +39,30 @@ PASSIVE_TASKS = (*STATUS_TASKS, TaskKind.EXPIRE, TaskKind.ERASE)
 """The tasks that do not change a folder's CNSets."""
 
 
-def graph(source: Callable[[str], DataFrame]) -> DataFrame:
+def graph(
+    replication: ReplicationState,
+    history: Callable[[str], DataFrame],
+    *,
+    item_ranges: DataFrame,
+    queried_replicas: DataFrame,
+    grid: DataFrame,
+    clock: DataFrame,
+) -> DataFrame:
     """Build the graph that explains the `item_ranges`, and all changes that are missing at the `queried_replicas`.
 
-    The graph runs the phases of a round without incoming messages, from the applied CNSets to source selection. `source` returns
-    an input by name; `why_queries.explain` lists the inputs.
+    The graph runs the phases of a round without incoming messages, from the applied CNSets to source selection. `history` returns
+    the past rows of a table.
     """
-    clock, grid, replicas, lists = source("clock"), source("grid"), source("replicas"), source("replica_lists")
+    source = cache(replication.node)
+    replicas, lists = source("replicas"), materialized(store_state.replica_lists(replication))
     stores, links, agenda, contacts = source("stores"), source("links"), source("agenda"), source("peer_contacts")
-    conditions, in_flight, no_ranges = source("conditions"), source("in_flight"), source("no_ranges")
-    state_log, requests, refusals = source("state_log"), source("requests"), source("refusals")
+    conditions, in_flight = source("conditions"), source("in_flight")
+    state_log, no_ranges = evidence.application_log(history("state")), Relation.of((), INTERMEDIATE_SCHEMAS["ranges"].ddl).node
     own_rows = materialized(state.own_rows(source("state"), replicas=replicas))
     reported = materialized(state.peer_reports(source("state"), replicas=replicas))
     applied, empty = (materialized(state.ranges_of(own_rows, entry=entry)) for entry in (Entry.APPLIED, Entry.EMPTY))
-    requested = materialized(
-        union_all(
-            source("item_ranges"),
-            missing_ranges(source("queried_replicas"), applied=applied, backfill_array=source("backfill_array")),
-        )
-    )
+    missing = missing_ranges(queried_replicas, applied=applied, backfill_array=source("backfill_array"))
+    requested = materialized(union_all(item_ranges, missing))
     source_ranges, coverage = compare_with_sources(
         applied,
         reported,
@@ -92,10 +101,10 @@ def graph(source: Callable[[str], DataFrame]) -> DataFrame:
         evidence.assignment_times(requested, state_log=state_log, changes=changes),
         evidence.hidden_versions(versions, winners=items.winning_versions(versions), state_log=state_log),
         evidence.in_flight_changes(in_flight),
-        evidence.past_requests(requests),
+        evidence.past_requests(history("backfill")),
         evidence.next_sources(chosen),
         evidence.reported_holders(reported, contacts=contacts),
-        evidence.refused_ranges(refusals),
+        evidence.refused_ranges(history("receipts"), history("messages")),
         evidence.in_flight_status(in_flight, messages=source("in_flight_statuses")),
         evidence.scheduled_status(cycle.advertised_before, deliveries=predicted),
     ))  # fmt: skip

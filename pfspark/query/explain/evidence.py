@@ -10,7 +10,7 @@ from pyspark.sql import Column, DataFrame
 from pyspark.sql import functions as F
 
 from pfspark import cnset
-from pfspark.model.constants import HIERARCHY, Cause, Entry
+from pfspark.model.constants import HIERARCHY, Cause, Entry, Outcome
 from pfspark.model.intermediate_schemas import INTERMEDIATE_SCHEMAS
 from pfspark.model.keys import (
     ITEM_KEY,
@@ -22,6 +22,7 @@ from pfspark.model.keys import (
     REPLICA_RANGE_KEY,
     STORE_KEY,
 )
+from pfspark.query.state.gaps import requests_with_source
 from pfspark.rules import items, state
 from pfspark.spark.graph.dag import rule
 
@@ -31,6 +32,17 @@ def _evidence(rows: DataFrame, **values: Column) -> DataFrame:
     columns = [each for each in INTERMEDIATE_SCHEMAS["evidence"].columns if each.name not in REPLICA_RANGE_KEY]
     cells = [values.get(each.name, F.lit(None)).cast(each.type).alias(each.name) for each in columns]
     return rows.select(*REPLICA_RANGE_KEY, *cells)
+
+
+def own_entries(state: DataFrame) -> DataFrame:
+    """Return the rows of `state` that record what a store's own replica has applied, with or without content."""
+    return state.where((cnset.store_of("about") == F.col("store")) & F.col("entry").isin(Entry.APPLIED, Entry.EMPTY))
+
+
+@rule("ranges", adds="entry string, at timestamp")
+def application_log(state: DataFrame) -> DataFrame:
+    """Return when each store applied each range."""
+    return own_entries(state).select(*REPLICA_RANGE_KEY, "entry", "at")
 
 
 @rule("evidence", inline=True)
@@ -159,11 +171,11 @@ def scheduled_status(advertised: DataFrame, *, deliveries: DataFrame) -> DataFra
     )
 
 
-@rule("evidence", inline=True)
-def past_requests(requests: DataFrame) -> DataFrame:
+@rule("evidence")
+def past_requests(backfill_events: DataFrame) -> DataFrame:
     """Return the sources of past backfill requests, the latest first."""
-    latest_first = -F.unix_micros("at")
-    return _evidence(requests, cause=F.lit(str(Cause.ASKED)), rank=latest_first, other_store=F.col("other_store"), at=F.col("at"))
+    requests, latest_first = requests_with_source(backfill_events), -F.unix_micros("at")
+    return _evidence(requests, cause=F.lit(str(Cause.ASKED)), rank=latest_first, other_store=F.col("of"), at=F.col("at"))
 
 
 @rule("evidence", inline=True)
@@ -184,8 +196,11 @@ def reported_holders(reported: DataFrame, *, contacts: DataFrame) -> DataFrame:
     )
 
 
-@rule("evidence", inline=True)
-def refused_ranges(refusals: DataFrame) -> DataFrame:
+@rule("evidence", needs=("receipts", "messages"))
+def refused_ranges(receipts: DataFrame, messages: DataFrame) -> DataFrame:
     """Return the ranges that refused messages carried, the earliest first."""
+    refused = receipts.where(F.col("outcome") == Outcome.REFUSED).select(*REPLICA_KEY, "message_id", "reason", "at")
+    carried = messages.select(*MESSAGE_KEY, F.col("store").alias("other_store"), F.inline("carries"))
+    refusals = refused.join(carried, list(MESSAGE_KEY))
     values = {name: F.col(name) for name in ("other_store", "reason", "message_id", "at")}
     return _evidence(refusals, cause=F.lit(str(Cause.REFUSED_HERE)), rank=F.unix_micros("at"), **values)

@@ -16,7 +16,7 @@ from pyspark.sql import functions as F
 from pfspark import cnset
 from pfspark.model.constants import BackfillStep, Entry, Flag, Hop, MessageType, Outcome, TaskKind
 from pfspark.model.keys import FOLDER_KEY, MESSAGE_KEY, OBJECT_KEY, ORIGIN_KEY, REPLICA_KEY, REPLICA_ORIGIN_KEY, STORE_KEY
-from pfspark.query.explain.why_queries import own_entries
+from pfspark.query.explain.evidence import own_entries
 from pfspark.query.state.gaps import requests_with_source
 from pfspark.rules import transfer
 from pfspark.spark.graph.dag import rule

@@ -8,29 +8,18 @@ from datetime import datetime
 
 import pyarrow as pa
 from pyspark.sql import DataFrame
-from pyspark.sql import functions as F
 
-from pfspark import cnset
 from pfspark.config.schedules import RoundGrid
-from pfspark.model.constants import Entry, Outcome
-from pfspark.model.intermediate_schemas import INTERMEDIATE_SCHEMAS
-from pfspark.model.keys import MESSAGE_KEY, REPLICA_KEY, REPLICA_RANGE_KEY
 from pfspark.query.explain import causes, pending_deletions, reasons, subjects
 from pfspark.query.folders.remote_paths import paths_at_all_stores
 from pfspark.query.state import store_state
-from pfspark.query.state.gaps import requests_with_source
 from pfspark.replication import resubmission
 from pfspark.replication.state import ReplicationState, times
 from pfspark.rules import scope
-from pfspark.rules.dataframe_ops import materialized, outside_folders, union_all
+from pfspark.rules.dataframe_ops import outside_folders, union_all
 from pfspark.spark.data.conversion import schema_of
 from pfspark.spark.data.relation import Relation
-from pfspark.spark.graph.dag import rule
 
-STATE_INPUTS = (
-    "stores", "links", "replicas", "state", "backfill_array", "agenda", "peer_contacts", "peer_incarnations", "in_flight",
-    "in_flight_statuses", "changes", "conditions", "folder_properties",
-)  # fmt: skip
 GRID = "org string, now timestamp, anchor timestamp, every_s bigint"
 """The time of each organization's last round, and the times at which it runs rounds."""
 ROUNDS = "org string, now timestamp, round bigint"
@@ -106,20 +95,8 @@ def explain(context: Context, questions: Relation, ranges: Relation, folders: Re
     def history(name: str) -> DataFrame:
         return evaluator.matching(context.history(name), folders).node
 
-    graph = causes.graph(
-        {
-            **{name: restricted.node(name) for name in STATE_INPUTS},
-            "replica_lists": materialized(store_state.replica_lists(restricted)),
-            "item_ranges": ranges.node,
-            "queried_replicas": subjects.without_item(questions.node),
-            "no_ranges": Relation.of((), INTERMEDIATE_SCHEMAS["ranges"].ddl).node,
-            "grid": grid.node,
-            "clock": Relation.of(context.clock, schema_of("clock")).node,
-            "state_log": application_log(history("state")),
-            "requests": backfill_requests(history("backfill")),
-            "refusals": refused_ranges(history("receipts"), history("messages")),
-        }.__getitem__
-    )
+    queried, clock = subjects.without_item(questions.node), Relation.of(context.clock, schema_of("clock")).node
+    graph = causes.graph(restricted, history, item_ranges=ranges.node, queried_replicas=queried, grid=grid.node, clock=clock)
     notices = pending_deletions.deletion_notices(pending_deletions.acting_replicas(graph), context.state, grid.node)
     return evaluator.run(pending_deletions.preempt(graph, notices=notices))
 
@@ -135,29 +112,3 @@ def _unnumbered_edits(context: Context, questions: Relation, refusal_questions: 
             subjects.matching_edits(subjects.resolve_folder_refs(refused, changes=changes), questions=refusal_questions.node)
         )
     return subjects.distinct_edits(union_all(*parts))
-
-
-def own_entries(state: DataFrame) -> DataFrame:
-    """Return the rows of `state` that record what a store's own replica has applied, with or without content."""
-    return state.where((cnset.store_of("about") == F.col("store")) & F.col("entry").isin(Entry.APPLIED, Entry.EMPTY))
-
-
-@rule("ranges", adds="entry string, at timestamp")
-def application_log(state: DataFrame) -> DataFrame:
-    """Return when each store applied each range."""
-    return own_entries(state).select(*REPLICA_RANGE_KEY, "entry", "at")
-
-
-@rule("ranges", adds="other_store string, at timestamp")
-def backfill_requests(backfill_events: DataFrame) -> DataFrame:
-    """Return the backfill requests with their sources."""
-    return requests_with_source(backfill_events).select(*REPLICA_RANGE_KEY, F.col("of").alias("other_store"), "at")
-
-
-@rule("ranges", adds="other_store string, reason string, message_id string, at timestamp", needs=("receipts", "messages"))
-def refused_ranges(receipts: DataFrame, messages: DataFrame) -> DataFrame:
-    """Return the ranges that refused messages carried."""
-    refused = receipts.where(F.col("outcome") == Outcome.REFUSED).select(*REPLICA_KEY, "message_id", "reason", "at")
-    return refused.join(
-        messages.select(*MESSAGE_KEY, F.col("store").alias("other_store"), F.inline("carries")), list(MESSAGE_KEY)
-    )

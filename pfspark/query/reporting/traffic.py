@@ -8,7 +8,7 @@ from pyspark.sql import functions as F
 from pfspark import cnset, cntext
 from pfspark.model.constants import VERIFICATION_FAILURES, BackfillStep, Entry, Flag, Outcome, ReplicaStatus
 from pfspark.model.keys import REPLICA_KEY, REPLICA_ORIGIN_KEY, REPLICA_RANGE_KEY, STORE_KEY
-from pfspark.query.explain.why_queries import own_entries
+from pfspark.query.explain.evidence import own_entries
 from pfspark.spark.graph.dag import rule
 
 
