@@ -24,13 +24,13 @@ class HierarchyEdits:
 
     resolved: DataFrame
     """All edits of the round, including item edits, with their references resolved."""
-    verdicts: DataFrame
+    folder_verdicts: DataFrame
     """The folder edits, each with its change number or the reason for its refusal."""
     membership: DataFrame
     """Whether the editing store is on the folder's replica list after each accepted edit."""
     deleted: DataFrame
     """The folders that the edits delete, directly or with an ancestor, each with the position of the deleting edit."""
-    changes: DataFrame
+    folder_changes: DataFrame
     """The hierarchy changes that the accepted edits produce."""
     trees: Hierarchy
     """Each store's hierarchy after these changes."""
@@ -54,7 +54,7 @@ def ingest_folder_edits(inputs: RoundInputs, merged: MergedHierarchy, lifecycle:
     trees, changed = merge_hierarchy(merged.trees, changes, clock)
     membership = folder_edits.membership(verdicts)
     return HierarchyEdits(
-        resolved=resolved, verdicts=verdicts, membership=membership, deleted=deleted, changes=changes, trees=trees,
+        resolved=resolved, folder_verdicts=verdicts, membership=membership, deleted=deleted, folder_changes=changes, trees=trees,
         changed=changed,
     )  # fmt: skip
 
@@ -103,23 +103,15 @@ def apply_replica_lists(
 
 
 @dataclass(frozen=True, kw_only=True)
-class Edits(ReplicaUpdates):
+class Edits(HierarchyEdits, ReplicaUpdates):
     """All edits of the round, and the hierarchy and replicas that result from them."""
 
-    received: DataFrame
-    """All edits of the round, with their references resolved."""
-    folder_verdicts: DataFrame
-    """The folder edits, each with its change number or the reason for its refusal."""
     item_verdicts: DataFrame
     """The item edits, each with its change number or the reason for its refusal."""
     issued: DataFrame
     """The ranges of change numbers assigned in this round."""
     changes: DataFrame
     """The changes that have these numbers."""
-    trees: Hierarchy
-    """Each store's hierarchy after all edits."""
-    changed: Hierarchy
-    """The part of `trees` that the edits changed."""
     updated: Hierarchy
     """The part of `trees` that either messages or edits changed."""
 
@@ -135,18 +127,25 @@ def ingest_item_edits(
 ) -> Edits:
     """Validate and number the item edits. Each is checked against the folder edits that precede it at its store."""
     edits = intake.select_item_edits(hierarchy_edits.resolved)
-    item_verdicts, item_changes = _validate_items(edits, inputs, merged, inbox, lifecycle, hierarchy_edits, replica_updates)
-    changes = append(hierarchy_edits.changes, item_changes)
+    effects = item_edits.folder_effects(
+        edits, folder_edits=hierarchy_edits.folder_verdicts, membership=hierarchy_edits.membership,
+        deleted=hierarchy_edits.deleted,
+    )  # fmt: skip
+    validate_folder = partial(
+        item_edits.validate_folder, effects=effects, replicas=lifecycle.replicas, folders=merged.trees.hierarchy
+    )
+    held = partial(items.versions_with_content, applied=inbox.held, empty=merged.empty)
+    replicas = replica_updates.replicas
+    validated = item_validation.validated_items(edits, validate_folder, held, changes=inputs.changes, replicas=replicas)
+    item_verdicts, item_changes = item_validation.numbered_items(validated, replicas=replicas, applied=merged.applied)
+    changes = append(hierarchy_edits.folder_changes, item_changes)
     updated = replace_rows("folder_properties", merged.changed.folder_properties, hierarchy_edits.changed.folder_properties)
     return Edits(
-        received=hierarchy_edits.resolved,
-        folder_verdicts=hierarchy_edits.verdicts,
         item_verdicts=item_verdicts,
         issued=intake.issued_ranges(changes),
         changes=intake.as_changes(changes),
-        trees=hierarchy_edits.trees,
-        changed=hierarchy_edits.changed,
         updated=overlay_trees(merged.changed, hierarchy_edits.changed, updated),
+        **vars(hierarchy_edits),
         **vars(replica_updates),
     )
 
@@ -180,25 +179,3 @@ def _validate_folders(
         folder_edits.number(validated, last_numbers=last_numbers), folder_properties=folder_properties
     )
     return folder_edits.outcomes(completed, intake.refused(validated)), deleted
-
-
-def _validate_items(
-    edits: DataFrame,
-    inputs: RoundInputs,
-    merged: MergedHierarchy,
-    inbox: Inbox,
-    lifecycle: Lifecycle,
-    hierarchy_edits: HierarchyEdits,
-    replica_updates: ReplicaUpdates,
-) -> tuple[DataFrame, DataFrame]:
-    """Return the item edits, numbered or refused, and the changes that the accepted ones produce."""
-    effects = item_edits.folder_effects(
-        edits, folder_edits=hierarchy_edits.verdicts, membership=hierarchy_edits.membership, deleted=hierarchy_edits.deleted
-    )
-    validate_folder = partial(
-        item_edits.validate_folder, effects=effects, replicas=lifecycle.replicas, folders=merged.trees.hierarchy
-    )
-    held = partial(items.versions_with_content, applied=inbox.held, empty=merged.empty)
-    replicas = replica_updates.replicas
-    validated = item_validation.validated_items(edits, validate_folder, held, changes=inputs.changes, replicas=replicas)
-    return item_validation.numbered_items(validated, replicas=replicas, applied=merged.applied)

@@ -53,7 +53,7 @@ def schedule_tasks(
 def build_receipts(merged: MergedHierarchy, inbox: Inbox, edits: Edits) -> DataFrame:
     """Return the outcome of each delivery and each edit."""
     counts = receiving.new_per_message(inbox.carried, applied=merged.applied)
-    edit_receipts = intake.receipts(edits.received, edits.folder_verdicts, edits.item_verdicts)
+    edit_receipts = intake.receipts(edits.resolved, edits.folder_verdicts, edits.item_verdicts)
     # A copy would compress so well that Spark would read a million receipts in one task.
     return with_known_count(union_all(receiving.receipts(inbox.validated, new=counts), edit_receipts))
 
