@@ -18,7 +18,7 @@ from pfspark.config.policy import OPTIONS, Policy, load_profile, text_of
 from pfspark.config.resources import conf_folder
 from pfspark.config.schedules import RoundGrid
 from pfspark.model.output_schemas import JsonRecord
-from pfspark.model.units import time_before
+from pfspark.model.units import show_span, time_before
 from pfspark.query import edits, json_records, records
 from pfspark.query.folders.folder_names import FolderNames
 from pfspark.query.paging import history, paged
@@ -139,10 +139,14 @@ class SnapshotReader:
     def status(self, now: datetime | None) -> Iterator[JsonRecord]:
         """Yield the status of each organization. With the system time `now`, it includes how far the clock is ahead."""
         for org, totals in self._by_organization(store_state.totals(self.selected)).items():
-            record = status.organization(
-                totals, org, self.at[org], has_run=self.has_run[org], suspended=bool(self.organizations[org]["suspended"]),
-                due=self._next_round_time(org), now=now,
-            )  # fmt: skip
+            at, has_run, due = self.at[org], self.has_run[org], self._next_round_time(org)
+            record: JsonRecord = {
+                "org": org, "at": json_records.format_time(at), "kind": "status", "replicas": totals["replicas"],
+                "played": has_run, "suspended": bool(self.organizations[org]["suspended"]), "equal": has_run and totals["equal"],
+                "waiting": totals["waiting"], "missing": totals["missing"], "lost": totals["lost"],
+                "due": json_records.format_optional_time(due),
+                "ahead": show_span(at - now) if has_run and now and at > now else None,
+            }  # fmt: skip
             if org in self.hosts:
                 all_equal = record["equal"] and self.equal_everywhere(org)
                 peers = [{key: each[key] for key in PEER_SUMMARY} for each in self.peer_records(org)]

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from datetime import datetime
 from functools import reduce
@@ -159,7 +159,7 @@ def clock_columns(row: Mapping[str, Any], policy: Policy, now: datetime, last_ro
 def entry_errors(name: str, row: Mapping[str, Any]) -> Iterator[str]:
     """Yield an error message for each invalid column of a `stores` or `links` row."""
     entry = " to ".join(str(row[key]) for key in DIRECTORY[name][1:])
-    for column, expected in _VALIDATORS[name](row):
+    for column, expected in _invalid_store_columns(row) if name == "stores" else _invalid_link_columns(row):
         yield f"The {name.removesuffix('s')} {entry!r} has invalid {column} {row[column]!r}. Use {expected}."
 
 
@@ -185,9 +185,3 @@ def _invalid_link_columns(row: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
         yield "cost", "an integer"
     if row["delay_s"] is None or not 0 <= row["delay_s"] <= MAX_DURATION_S:
         yield "delay_s", f"0 to {MAX_DURATION_S} seconds"
-
-
-_VALIDATORS: Mapping[str, Callable[[Mapping[str, Any]], Iterator[tuple[str, str]]]] = {
-    "stores": _invalid_store_columns,
-    "links": _invalid_link_columns,
-}

@@ -10,8 +10,7 @@ from pyspark.sql import DataFrame
 from pyspark.sql import functions as F
 
 from pfspark.model.keys import REPLICA_KEY, STORE_KEY
-from pfspark.model.output_schemas import JsonRecord
-from pfspark.model.units import counted, show_span
+from pfspark.model.units import counted
 from pfspark.query import json_records
 from pfspark.query.folders.paths import folder_paths, with_paths
 from pfspark.query.state import peer_status, store_state
@@ -20,30 +19,8 @@ from pfspark.replication.state import ReplicationState, times
 from pfspark.spark.graph.dag import rule
 
 
-def organization(
-    totals: Mapping[str, Any],
-    org: str,
-    at: datetime,
-    *,
-    has_run: bool,
-    suspended: bool,
-    due: datetime | None,
-    now: datetime | None,
-) -> JsonRecord:
-    """Return the status record of an organization from its row of `store_state.totals`.
-
-    `now` is the system time, or None to omit how far the organization's clock is ahead of it.
-    """
-    return {
-        "org": org, "at": json_records.format_time(at), "kind": "status", "replicas": totals["replicas"], "played": has_run,
-        "suspended": suspended, "equal": has_run and totals["equal"], "waiting": totals["waiting"],
-        "missing": totals["missing"], "lost": totals["lost"],
-        "due": due and json_records.format_time(due), "ahead": show_span(at - now) if has_run and now and at > now else None,
-    }  # fmt: skip
-
-
 def describe(record: Mapping[str, Any]) -> str:
-    """Format a status record from `organization` as text."""
+    """Format a status record as text."""
     sync_state = ("equal" if record["equal"] else "not equal") if record["played"] else "no rounds yet"
     if record["played"] and peer_status.is_sync_unknown(record):
         sync_state = peer_status.SYNC_UNKNOWN
