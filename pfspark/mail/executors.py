@@ -16,9 +16,8 @@ from pfspark.mail.rows import (
     RANGE_SCHEMA,
     Range,
     as_arrow,
-    group_ranges,
+    grouped_ranges,
     parse,
-    split_ranges,
     total_bytes,
 )
 
@@ -57,9 +56,9 @@ def read_batches(
     `progress(done_bytes, total_bytes)` is called each time the caller finishes a DataFrame and requests the next.
     """
     range_bytes = min(batch_bytes, RANGE_BYTES)
-    ranges = split_ranges(sources, range_bytes)
-    done, total = 0, total_bytes(ranges)
-    for batch in group_ranges(ranges, batch_bytes):
+    groups = grouped_ranges(sources, range_bytes, batch_bytes)
+    done, total = 0, sum(map(total_bytes, groups))
+    for batch in groups:
         yield _read_ranges(spark, batch, range_bytes)
         done += total_bytes(batch)
         progress(done, total)

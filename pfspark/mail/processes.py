@@ -22,9 +22,8 @@ from pfspark.mail.rows import (
     RANGE_SCHEMA,
     Range,
     as_arrow,
-    group_ranges,
+    grouped_ranges,
     parse,
-    split_ranges,
     total_bytes,
 )
 
@@ -48,7 +47,7 @@ def read_locally(
         MailError: If a worker process exits early.
     """
     group_bytes = min(batch_bytes, GROUP_BYTES)
-    groups = list(group_ranges(split_ranges(sources, group_bytes), group_bytes))
+    groups = grouped_ranges(sources, group_bytes, group_bytes)
     done, total = 0, sum(map(total_bytes, groups))
     buffered: list[pa.RecordBatch] = []
     input_bytes = parsed_bytes = 0

@@ -14,6 +14,7 @@ import pyarrow as pa
 from pfspark.errors import MailError
 from pfspark.mail import delivery
 from pfspark.mail.arrival import stated_arrival
+from pfspark.mail.batching import batched
 from pfspark.mail.delivery import Delivery
 from pfspark.mail.files import Kind, RawMessage, Source, extracted_message, read_eml, read_emlx, split_mbox, split_offsets
 from pfspark.mail.flag_headers import header_flags
@@ -86,18 +87,9 @@ def total_bytes(ranges: Iterable[Range]) -> int:
     return sum(each.end - each.first for each in ranges)
 
 
-def group_ranges(ranges: Iterable[Range], min_bytes: int) -> Iterator[list[Range]]:
-    """Yield the ranges in groups of at least `min_bytes`. The last group may be smaller."""
-    group: list[Range] = []
-    size = 0
-    for each in ranges:
-        group.append(each)
-        size += each.end - each.first
-        if size >= min_bytes:
-            yield group
-            group, size = [], 0
-    if group:
-        yield group
+def grouped_ranges(sources: Iterable[Source], range_bytes: int, group_bytes: int) -> list[list[Range]]:
+    """Return the `split_ranges` in groups of at least `group_bytes`. The last group may be smaller."""
+    return [*batched(split_ranges(sources, range_bytes), lambda each: each.end - each.first, group_bytes)]
 
 
 def as_arrow(rows: Iterable[tuple[object, ...]], schema: pa.Schema) -> pa.RecordBatch:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 import uuid
 from collections import defaultdict
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from datetime import UTC, datetime
 from functools import cached_property
 from typing import cast
@@ -15,6 +15,7 @@ import pyarrow as pa
 from pfspark.documents import EXECUTABLE, MTIME
 from pfspark.documents.names import file_names, item_name, unescape_item_name
 from pfspark.documents.privacy import Privacy
+from pfspark.mail.batching import batched
 from pfspark.model.blocks import Block, BlockList
 from pfspark.model.constants import PARENT_UMASK, UMASK, Action
 from pfspark.model.edit_rows import EditRow, edit_row, resolution_rows
@@ -70,10 +71,13 @@ class Edits:
 
     def submit(self, actions: Relation) -> None:
         """Submit the posts and modifications in batches."""
+        for batch in batched(self._saves(actions), lambda save: _size(save[1]), limits.MAX_BYTES, BATCH_FILES):
+            self._commit(batch)
+            batch.clear()  # frees the bodies before the next ones are read
+
+    def _saves(self, actions: Relation) -> Iterator[tuple[plan.Save, FileContent]]:
         sync, comparison = self._sync, self._comparison
         changed = sync.lookup.where(actions, action=(SyncAction.POST, SyncAction.MODIFY))
-        batch: list[tuple[plan.Save, FileContent]] = []
-        size = 0
         saves = plan.with_recorded_versions(
             changed.node, versions=comparison.versions.node, named=comparison.named.node, records=comparison.all_records.node
         )
@@ -81,12 +85,7 @@ class Edits:
             if sync.options.dry_run:
                 sync.count(sync.active[row["pair"]].path, "pulled")
             elif content := self._content_of(row):
-                batch.append((cast(plan.Save, row), content))
-                size += _size(content)
-            if size >= limits.MAX_BYTES or len(batch) >= BATCH_FILES:
-                self._commit(batch)
-                batch, size = [], 0
-        self._commit(batch)
+                yield cast(plan.Save, row), content
 
     def _content_of(self, row: JsonRecord) -> FileContent | None:
         """Read a file, and store its blocks if it is large. Return None after reporting a failure."""

@@ -10,6 +10,7 @@ from itertools import chain
 from typing import cast
 
 from pfspark.documents.names import CONFLICT_PATTERN
+from pfspark.mail.batching import batched
 from pfspark.model import blocks
 from pfspark.model.output_schemas import JsonRecord
 from pfspark.model.units import counted
@@ -148,13 +149,8 @@ class Files(Entries):
 
     def _batches(self, writes: Relation) -> Iterator[list[JsonRecord]]:
         """Yield the rows with their `body`, which is None if it is unreadable."""
-        batch, size = [], 0
-        for row, body in with_bodies_in_any_order(self._sync, writes, ["pair", "identity"]):
-            batch.append(row | {"body": body})
-            if (size := size + len(body or b"")) >= limits.MAX_BYTES or len(batch) >= BATCH_FILES:
-                yield batch
-                batch, size = [], 0
-        yield from [batch] if batch else ()
+        rows = (row | {"body": body} for row, body in with_bodies_in_any_order(self._sync, writes, ["pair", "identity"]))
+        return batched(rows, lambda row: len(row["body"] or b""), limits.MAX_BYTES, BATCH_FILES)
 
     def _large_files(self, writes: Relation) -> Iterator[list[JsonRecord]]:
         """Yield each row as a batch of its own, with a `body` that is read while it is written."""

@@ -18,6 +18,7 @@ from pyspark.sql import DataFrame
 
 from pfspark.errors import ImapError, ImapRefusedError
 from pfspark.mail import delivery
+from pfspark.mail.batching import batched
 from pfspark.mail.identity import identify
 from pfspark.mail.mime import parse_headers
 from pfspark.mail.posts import Import, bodies, edits
@@ -42,7 +43,6 @@ from pfspark.sync.tree.sync_pass import SyncPass
 logger = logging.getLogger(__name__)
 
 BATCH_MESSAGES = 10_000
-BATCH_BYTES = limits.MAX_BYTES
 
 WINDOW_STEP = 1000
 """A server that shows only the newest mail of a mailbox, as Gmail and Yahoo can, shows a multiple of this number."""
@@ -143,7 +143,8 @@ class Pull:
         sync, done = self._sync, 0
         if sync.options.sends:
             sync.prepare_posts(sync.lookup.values(unrecorded, "pair"))
-        for batch in self._batches(unrecorded):
+        messages = self._messages(unrecorded)
+        for batch in batched(messages, lambda each: len(each["raw"]), limits.MAX_BYTES, BATCH_MESSAGES, salvages=(ImapError,)):
             self._commit(batch)
             sync.reports.progress(done := done + len(batch), unrecorded.estimated_rows)
             batch.clear()
@@ -152,21 +153,6 @@ class Pull:
                 "The mailbox %r has %s that was deleted from %s. Such mail is neither pulled nor expunged.",
                 sync.active[pair].name, counted(amount, "email"), sync.label(sync.active[pair].path),
             )  # fmt: skip
-
-    def _batches(self, unrecorded: Relation) -> Iterator[list[JsonRecord]]:
-        batch: list[JsonRecord] = []
-        size = 0
-        try:
-            for message in self._messages(unrecorded):
-                batch.append(message)
-                size += len(message["raw"])
-                if size >= BATCH_BYTES or len(batch) >= BATCH_MESSAGES:
-                    yield batch
-                    batch, size = [], 0
-        except ImapError:
-            yield from [batch] if batch else ()
-            raise
-        yield from [batch] if batch else ()
 
     def _messages(self, unrecorded: Relation) -> Iterator[JsonRecord]:
         sync = self._sync

@@ -11,6 +11,7 @@ from itertools import groupby
 from typing import cast
 
 from pfspark.errors import ImapRefusedError
+from pfspark.mail.batching import batched
 from pfspark.mail.delivery import Delivery
 from pfspark.mail.writing import Message
 from pfspark.model.output_schemas import JsonRecord
@@ -60,7 +61,7 @@ class Push:
     def run(self, pushes: Relation) -> None:
         """Append the `plan.pushes`."""
         sync, done = self._sync, 0
-        for batch in self._batches(pushes):
+        for batch in batched(self._entries(pushes), _size, limits.MAX_BYTES, BATCH_MESSAGES):
             sync.intend([cast(Decision, row) for row, _ in batch])
             try:
                 for pair, entries in groupby(batch, lambda entry: entry[0]["pair"]):
@@ -74,10 +75,8 @@ class Push:
         for (pair, reason), amount in self._skipped.items():
             sync.leave_out(sync.active[pair], f"{counted(amount, 'email')} not pushed: {reason}", amount)
 
-    def _batches(self, pushes: Relation) -> Iterator[list[Entry]]:
+    def _entries(self, pushes: Relation) -> Iterator[Entry]:
         sync, limit = self._sync, self._server.limit("APPENDLIMIT")
-        batch: list[Entry] = []
-        size = 0
         for row, body in with_bodies(sync, pushes, ["pair", "posted_us", "received", "item", "identity", "occurrence"]):
             pair = sync.active[row["pair"]]
             if pair.name is None:  # the cause is listed already
@@ -95,24 +94,14 @@ class Push:
             elif size_stamp(len(content), received_at) in self._unreadable.get(pair.id, ()):
                 self._leave_out(pair, row, "it may be one of the messages that the server cannot read")
             else:
-                batch.append((row | {"uid": None, "stamp": stamp_of(len(content), received_at, content)}, prepared))
-                size += len(content)
-            if size >= limits.MAX_BYTES or len(batch) >= BATCH_MESSAGES:
-                yield batch
-                batch, size = [], 0
-        yield from [batch] if batch else ()
+                yield row | {"uid": None, "stamp": stamp_of(len(content), received_at, content)}, prepared
 
     def _commands(self, entries: list[Entry]) -> Iterator[list[Entry]]:
         """Yield the messages for each APPEND command."""
         limit = (
             min(COMMAND_UIDS, self._server.limit("MESSAGELIMIT") or COMMAND_UIDS) if self._server.supports("MULTIAPPEND") else 1
         )
-        start = size = 0
-        for end, (_, message) in enumerate(entries, 1):
-            size += len(message.content)
-            if end - start >= limit or size >= COMMAND_BYTES or end == len(entries):
-                yield entries[start:end]
-                start, size = end, 0
+        return batched(entries, _size, COMMAND_BYTES, limit)
 
     def _append(self, pair: Pair, entries: list[Entry]) -> None:
         """Append messages. If the server refuses them, find those that it accepts by halving."""
@@ -194,3 +183,7 @@ class Push:
     def _leave_out(self, pair: Pair, row: JsonRecord, reason: str, *, is_lasting: bool = False) -> None:
         self.unpushed.add(row["identity"])
         self._sync.leave_out(pair, f"{item_label(row)}: {reason}", is_lasting=is_lasting)
+
+
+def _size(entry: Entry) -> int:
+    return len(entry[1].content)
