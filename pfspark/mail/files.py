@@ -63,7 +63,7 @@ class Source(NamedTuple):
 
 
 class RawMessage(NamedTuple):
-    """One unparsed message and its position in the file. If `raw` is None, `reason` gives the cause."""
+    """One unparsed message and its position in the file or the PST folder. If `raw` is None, `reason` gives the cause."""
 
     position: int
     envelope: bytes | None

@@ -166,8 +166,4 @@ def _read(part: Range) -> Iterable[RawMessage]:
     from pfspark.mail import outlook  # parser processes start faster without it
 
     path = os.fsdecode(part.path)
-    items = outlook.read_pst(path, tuple(part.member)) if part.kind == Kind.PST else [outlook.read_msg(path)]
-    return (
-        extracted_message(item.position, item.raw, item.problem)._replace(delivery=item.delivery, identity=item.identity)
-        for item in items
-    )
+    return outlook.read_pst(path, tuple(part.member)) if part.kind == Kind.PST else [outlook.read_msg(path)]

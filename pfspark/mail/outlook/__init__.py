@@ -8,9 +8,7 @@ from collections.abc import Iterator
 from importlib.util import find_spec
 
 from pfspark.errors import MailError
-from pfspark.mail.outlook.items import Converted
-
-__all__ = ["Converted", "pst_folders", "read_msg", "read_pst"]
+from pfspark.mail.files import RawMessage
 
 Path = str | bytes | os.PathLike[str]
 
@@ -27,7 +25,7 @@ def pst_folders(path: Path) -> list[tuple[str, ...]]:
     return list(open_archive(name).folders)
 
 
-def read_pst(path: Path, folder: tuple[str, ...]) -> Iterator[Converted]:
+def read_pst(path: Path, folder: tuple[str, ...]) -> Iterator[RawMessage]:
     """Convert the items that are directly in one folder of a PST file, one at a time.
 
     Raises:
@@ -42,7 +40,7 @@ def read_pst(path: Path, folder: tuple[str, ...]) -> Iterator[Converted]:
     return archive.read(folder)
 
 
-def read_msg(path: Path) -> Converted:
+def read_msg(path: Path) -> RawMessage:
     """Convert an MSG file. Damage is reported in the result.
 
     Raises:

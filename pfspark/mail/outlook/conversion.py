@@ -5,10 +5,11 @@ from __future__ import annotations
 import re
 from typing import NamedTuple
 
+from pfspark.mail.files import RawMessage, extracted_message
 from pfspark.mail.mime import LEVELS, PARTS
 from pfspark.mail.outlook import flags, headers, media_types, parts, pim, rtf
 from pfspark.mail.outlook.identity import identify
-from pfspark.mail.outlook.items import CONTENT_BYTES, EMBEDDED, ConversionError, Converted, Item, Tag, check_size
+from pfspark.mail.outlook.items import CONTENT_BYTES, EMBEDDED, ConversionError, Item, Tag, check_size
 from pfspark.mail.outlook.pim.classes import kind_of
 from pfspark.mail.outlook.pim.values import optional
 from pfspark.mail.outlook.properties import Properties, declare_utf8
@@ -34,7 +35,7 @@ def _is_mail(properties: Properties) -> bool:
     return bool(_MAIL.match(properties.text(Tag.MESSAGE_CLASS)))
 
 
-def convert(item: Item, position: int) -> Converted:
+def convert(item: Item, position: int) -> RawMessage:
     """Convert an item of any class, or raise ConversionError if none of its properties can be read."""
     conversion = _Conversion()
     properties = Properties(item.get, conversion.problems)
@@ -45,7 +46,8 @@ def convert(item: Item, position: int) -> Converted:
     problems = list(dict.fromkeys(conversion.problems))
     if len(problems) > _LISTED_PROBLEMS:
         problems[_LISTED_PROBLEMS:] = [f"{len(problems) - _LISTED_PROBLEMS} more problems"]
-    return Converted(position, raw, f"{label}: {'; '.join(problems)}" if problems else None, delivery, identify(item))
+    message = extracted_message(position, raw, f"{label}: {'; '.join(problems)}" if problems else None)
+    return message._replace(delivery=delivery, identity=identify(item))
 
 
 class _Part(NamedTuple):

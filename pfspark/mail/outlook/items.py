@@ -10,7 +10,6 @@ from itertools import accumulate, pairwise
 from typing import NamedTuple, Protocol
 from uuid import UUID
 
-from pfspark.mail.delivery import Delivery
 from pfspark.mail.mime import MIB
 
 # Maximum content size of one item. Base64 expands it to just under the import limit of 64 MiB per message.
@@ -24,24 +23,6 @@ EMBEDDED = 5  # the attachment method of an attached item
 FIXED_SIZES = {
     SHORT: 2, INTEGER: 4, FLOAT: 4, DOUBLE: 8, CURRENCY: 8, FLOATING_TIME: 8, ERROR: 4, BOOLEAN: 1, LONG: 8, TIME: 8, GUID: 16,
 }  # fmt: skip
-
-
-class Converted(NamedTuple):
-    """The result of converting one item.
-
-    Attributes:
-        position: The item's ordinal in its folder, from 0.
-        raw: The MIME message, or None if the item was not converted.
-        problem: Why the item was not converted or, if `raw` is set, what is missing from it.
-        delivery: The delivery time, flags and categories.
-        identity: What identifies the item, however it is converted.
-    """
-
-    position: int
-    raw: bytes | None
-    problem: str | None
-    delivery: Delivery = Delivery()
-    identity: str | None = None
 
 
 class ConversionError(Exception):

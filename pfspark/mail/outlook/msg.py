@@ -14,6 +14,7 @@ from typing import Any
 
 import olefile
 
+from pfspark.mail.files import RawMessage, extracted_message
 from pfspark.mail.outlook.conversion import convert
 from pfspark.mail.outlook.items import (
     BINARY,
@@ -25,7 +26,6 @@ from pfspark.mail.outlook.items import (
     STRING8,
     UNICODE,
     ConversionError,
-    Converted,
     Key,
     Lookup,
     Value,
@@ -43,7 +43,7 @@ _PROPERTY = struct.Struct("<HH4x8s")
 _DAMAGED = "the MSG file is damaged; save it from Outlook again"
 
 
-def read(path: str) -> Converted:
+def read(path: str) -> RawMessage:
     """Convert an MSG file."""
     try:
         with open(path, "rb") as file:
@@ -54,7 +54,7 @@ def read(path: str) -> Converted:
                 raise ConversionError("the file contains no Outlook message; it is damaged or another Office format")
             return convert(_Storage(_Streams(container, container.root, []), _TOP_HEADER), 0)
     except ConversionError as error:
-        return Converted(0, None, str(error))
+        return extracted_message(0, None, str(error))
 
 
 def _check_header(header: bytes, file_size: int) -> None:

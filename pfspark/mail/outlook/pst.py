@@ -9,9 +9,10 @@ from dataclasses import dataclass, field
 from functools import lru_cache
 
 from pfspark.errors import MailError
+from pfspark.mail.files import RawMessage, extracted_message
 from pfspark.mail.outlook.checksums import has_wrong_checksum
 from pfspark.mail.outlook.conversion import convert, is_user_item
-from pfspark.mail.outlook.items import ConversionError, Converted, Tag
+from pfspark.mail.outlook.items import ConversionError, Tag
 from pfspark.mail.outlook.libpff import DAMAGED, File, Handle, Node
 from pfspark.mail.outlook.properties import Properties
 
@@ -60,17 +61,17 @@ class Archive:
             self._visit(root, (), visible=not self._top)
         self._find_orphans()
 
-    def read(self, path: tuple[str, ...]) -> Iterator[Converted]:
+    def read(self, path: tuple[str, ...]) -> Iterator[RawMessage]:
         """Yield the items of a folder, and then the problems of the folder itself."""
         for position, entry in enumerate(self._entries(self.folders[path])):
             if isinstance(entry, str):
-                yield Converted(position, None, entry)
+                yield extracted_message(position, None, entry)
                 continue
             try:
                 with entry as item:
                     converted = convert(item, position)
             except ConversionError as error:
-                converted = Converted(position, None, f"item {position + 1} cannot be read: {error}")
+                converted = extracted_message(position, None, f"item {position + 1} cannot be read: {error}")
             yield converted
 
     def _entries(self, folder: _Folder) -> Iterator[AbstractContextManager[Node] | str]:
