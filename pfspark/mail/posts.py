@@ -42,11 +42,13 @@ class Import(NamedTuple):
 
 
 def bodies(mails: pa.Table, written: datetime) -> pa.Table:
-    """Return the `content` rows for new messages. Equal bodies are stored once, from the row marked `is_first`.
+    """Return the `content` rows for new messages. Equal bodies are stored once, from the first row that has them.
 
     A body that was posted before is written again, because it may have been purged since.
     """
-    first = mails.filter(mails["is_first"]).select(["sha256", "raw", "envelope", "size"])
+    firsts: dict[str, int] = {}
+    is_first = [firsts.setdefault(sha256, row) == row for row, sha256 in enumerate(mails["sha256"].to_pylist())]
+    first = mails.filter(pa.array(is_first, pa.bool_())).select(["sha256", "raw", "envelope", "size"])
     at = pa.repeat(pa.scalar(written, pa.timestamp("us", "UTC")), first.num_rows)
     return first.rename_columns(["hash", "body", "envelope", "size"]).append_column("at", at)
 

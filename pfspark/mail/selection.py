@@ -50,10 +50,7 @@ class Selection:
     counts: Counts = field(default_factory=lambda: defaultdict(Counter))
 
     def select(self, mails: pa.Table) -> pa.Table:
-        """Return the messages that were not imported before. The rows of `mails` must be in import order.
-
-        Two columns are added: `edit_id`, and `is_first`, which marks the first row with each body.
-        """
+        """Return the messages that were not imported before, with their `edit_id`. `mails` must be in import order."""
         ids = [
             self._admit(*row)
             for batch in mails.to_batches(10_000)
@@ -63,11 +60,7 @@ class Selection:
             self._drop_aliased(mails, ids)
         column = pa.array(ids, pa.string())
         new = mails.append_column("edit_id", column)
-        if column.null_count:
-            new = new.filter(column.is_valid())
-        firsts: dict[str, int] = {}
-        is_first = [firsts.setdefault(sha256, row) == row for row, sha256 in enumerate(new["sha256"].to_pylist())]
-        return new.append_column("is_first", pa.array(is_first, pa.bool_()))
+        return new.filter(column.is_valid()) if column.null_count else new
 
     def _admit(
         self, no: int, position: int, sha256: str | None, identity: str, deleted: bool, reason: str, problem: str | None

@@ -48,7 +48,7 @@ WINDOW_STEP = 1000
 """A server that shows only the newest mail of a mailbox, as Gmail and Yahoo can, shows a multiple of this number."""
 _WINDOW = "the server may show only the newest %d emails. If it does, lift that limit or omit --delete"
 _EMPTIED = "the server has lost all mapped mail at once"
-_POST_SCHEMA = MAIL_SCHEMA.append(pa.field("edit_id", pa.string())).append(pa.field("is_first", pa.bool_()))
+_POST_SCHEMA = MAIL_SCHEMA.append(pa.field("edit_id", pa.string()))
 
 
 class Pull:
@@ -233,7 +233,6 @@ class Pull:
             sync.count(sync.active[pair].path, "pulled", amount)
         if sync.options.dry_run:
             return
-        firsts: dict[str, int] = {}
         numbers = {pair: number for number, pair in enumerate(amounts)}
         for position, (message, edit_id) in enumerate(posts):
             rows.append(
@@ -242,7 +241,6 @@ class Pull:
                     **dict(zip(delivery.PROPERTIES, message["delivery"].encoded(), strict=True)),
                     "no": numbers[message["pair"]], "position": position, "edit_id": edit_id, "raw": message["raw"],
                     "sha256": message["hash"], "size": len(message["raw"]),
-                    "is_first": firsts.setdefault(message["hash"], position) == position,
                 }
             )  # fmt: skip
         mails, folders = pa.Table.from_pylist(rows, _POST_SCHEMA), (sync.active[pair].folders[0] for pair in numbers)
