@@ -7,7 +7,7 @@ import subprocess
 import sys
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager
-from typing import IO
+from itertools import takewhile
 
 import pyarrow as pa
 
@@ -78,60 +78,48 @@ def _parse_groups(groups: Sequence[list[Range]]) -> Generator[Iterator[pa.Record
     with ExitStack() as stack:
         workers = [stack.enter_context(_start_worker(groups[first::count])) for first in range(count)]
         for index in range(len(groups)):
-            yield workers[index % count]
-
-
-class _Worker(Iterator[pa.RecordBatch]):
-    """A parser process. Each iteration over it yields the message batches of its next group."""
-
-    def __init__(self, process: subprocess.Popen[bytes]) -> None:
-        self._process = process
-        self._reader: pa.RecordBatchStreamReader | None = None
-
-    def submit(self, groups: Sequence[list[Range]]) -> None:
-        try:
-            with _require_pipe(self._process.stdin) as stdin, pa.ipc.new_stream(stdin, RANGE_SCHEMA) as stream:
-                for group in groups:
-                    stream.write_batch(as_arrow(group, RANGE_SCHEMA))
-        except OSError as error:
-            raise self._exit_error() from error
-
-    def __next__(self) -> pa.RecordBatch:
-        try:
-            self._reader = self._reader or pa.ipc.open_stream(_require_pipe(self._process.stdout))
-            batch = self._reader.read_next_batch()
-        except (StopIteration, OSError, pa.ArrowInvalid) as error:
-            raise self._exit_error() from error
-        if not batch.num_rows:
-            raise StopIteration
-        return batch
-
-    def _exit_error(self) -> MailError:
-        self._process.kill()
-        last_line = _require_pipe(self._process.stderr).read().decode("utf-8", "replace").strip().rpartition("\n")[2]
-        return MailError(
-            f"A mail parser process exited unexpectedly (exit code {self._process.wait()}; {last_line or 'no error output'}). "
-            "Imported messages are kept. Run the same import again to add the rest."
-        )
+            yield takewhile(len, workers[index % count])  # an empty batch ends each group
 
 
 @contextmanager
-def _start_worker(groups: Sequence[list[Range]]) -> Iterator[_Worker]:
-    """Start a worker in a new interpreter. Unlike `multiprocessing`, this needs no guard in the caller's main module."""
+def _start_worker(groups: Sequence[list[Range]]) -> Iterator[Iterator[pa.RecordBatch]]:
+    """Start a worker, and yield its output. Unlike `multiprocessing`, this needs no guard in the caller's main module."""
     script = f"import sys; sys.path[:] = {sys.path!r}; from pfspark.mail.processes import work; work()"
     pipe = subprocess.PIPE
     with subprocess.Popen([sys.executable, "-c", script], stdin=pipe, stdout=pipe, stderr=pipe) as process:
         try:
-            worker = _Worker(process)
-            worker.submit(groups)
-            yield worker
+            _submit(process, groups)
+            yield _output(process)
         finally:
             process.kill()
 
 
-def _require_pipe(pipe: IO[bytes] | None) -> IO[bytes]:
-    assert pipe is not None
-    return pipe
+def _submit(process: subprocess.Popen[bytes], groups: Sequence[list[Range]]) -> None:
+    assert process.stdin is not None
+    try:
+        with process.stdin, pa.ipc.new_stream(process.stdin, RANGE_SCHEMA) as stream:
+            for group in groups:
+                stream.write_batch(as_arrow(group, RANGE_SCHEMA))
+    except OSError as error:
+        raise _exit_error(process) from error
+
+
+def _output(process: subprocess.Popen[bytes]) -> Iterator[pa.RecordBatch]:
+    try:
+        yield from pa.ipc.open_stream(process.stdout)
+    except (OSError, pa.ArrowInvalid) as error:
+        raise _exit_error(process) from error
+    raise _exit_error(process)  # the caller reads no further than the end of its last group
+
+
+def _exit_error(process: subprocess.Popen[bytes]) -> MailError:
+    assert process.stderr is not None
+    process.kill()
+    last_line = process.stderr.read().decode("utf-8", "replace").strip().rpartition("\n")[2]
+    return MailError(
+        f"A mail parser process exited unexpectedly (exit code {process.wait()}; {last_line or 'no error output'}). "
+        "Imported messages are kept. Run the same import again to add the rest."
+    )
 
 
 def work() -> None:
