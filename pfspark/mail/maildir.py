@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 import os
 from collections.abc import Iterable
 from pathlib import Path
@@ -11,8 +10,6 @@ from pfspark.mail.maildir_names import KEYWORDS_FILE, FileNames
 from pfspark.mail.mbox import message_bytes
 from pfspark.mail.staging import write_errors, write_private
 from pfspark.mail.writing import Message
-
-logger = logging.getLogger(__name__)
 
 
 def write_maildir(items: Iterable[Message], directory: Path) -> int:
@@ -32,12 +29,8 @@ def write_maildir(items: Iterable[Message], directory: Path) -> int:
             write_private(path, content)
             if delivery.received_at:  # IMAP servers report the modification time as the arrival time
                 os.utime(path, (delivery.received_at.timestamp(),) * 2)
-        if dropped:
-            loss = f"its keywords {', '.join(map(repr, dropped))}, because a Maildir folder can have only 26"
-            if message.left_out:
-                message.left_out(loss)
-            else:
-                logger.warning("Exported the message %r without %s.", message.name, loss)
+        if dropped and message.left_out:
+            message.left_out(f"its keywords {', '.join(map(repr, dropped))}, because a Maildir folder can have only 26")
     if keywords := names.keywords_file():
         with write_errors(directory):
             write_private(directory / KEYWORDS_FILE, keywords)

@@ -41,7 +41,7 @@ class Message(NamedTuple):
         envelope: Its mbox framing, if it came from an mbox.
         raw: Its bytes.
         delivery: Its arrival time, flags and keywords, as far as they are stored.
-        left_out: Called with a description of any state that does not fit into the target. The default logs a warning.
+        left_out: Called with a description of any state that does not fit into a Maildir. Every export sets it.
     """
 
     name: str

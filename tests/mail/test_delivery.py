@@ -173,12 +173,13 @@ def test_maildir_round_trips_state_whatever_headers_say(tmp_path):
     assert sorted(each.get_flags() for each in mailbox.Maildir(tmp_path)) == ["D", "FRabcde", "S", "d"]
 
 
-def test_mbox_item_without_properties_exports_its_own_state(tmp_path, caplog):
+def test_mbox_item_without_properties_exports_its_own_state(tmp_path):
     keywords = b" ".join(b"k%02d" % number for number in range(27))
-    write_maildir([Message("Order", ENVELOPE, b"Status: RO\nX-Keywords: " + keywords + b"\n" + MAIL)], tmp_path)
+    raw, losses = b"Status: RO\nX-Keywords: " + keywords + b"\n" + MAIL, []
+    write_maildir([Message("Order", ENVELOPE, raw, left_out=losses.append)], tmp_path)
     [file] = (tmp_path / "cur").iterdir()
     assert (file.stat().st_mtime, file.name.partition(":2,")[2]) == (SECONDS, "Sabcdefghijklmnopqrstuvwxyz")
-    assert "'Order' without its keywords 'k26'" in caplog.text
+    assert losses == ["its keywords 'k26', because a Maildir folder can have only 26"]
 
 
 @pytest.mark.data_loss

@@ -33,13 +33,10 @@ class Containers:
         for rows in sync.pages(actions, SyncAction.WRITE, pairs=[pair.id for pair in pairs]):
             sync.forget(rows)  # their UIDs mean nothing in a new container
         # A parent that cannot hold entries has no pair that could vanish.
-        parents = {path for pair in pairs for path in _ancestors(pair.path) if not self._exists(path)}
+        parents = {path for pair in pairs for path in _ancestors(pair.path) if not pairing.survey.shows(path)}
         paired = {pair.path for pair in pairing.pairs.values() if pair.record}
         self._tree.mark({pair.path for pair in pairs} | (parents - paired), is_removed=True)
         self.unpair(pairs)
-
-    def _exists(self, path: FolderPath) -> bool:
-        return self._pairing.survey.shows(path)
 
     def unpair(self, pairs: Collection[Pair]) -> None:
         """End the pairing of containers that are gone. A push creates them again, unless their folders are marked."""
@@ -54,11 +51,11 @@ class Containers:
         vanishing = {parent for pair in pairing.pairs.values() if pair.is_vanished for parent in _ancestors(pair.path)}
 
         def is_due(pair: Pair) -> bool:
-            is_unneeded = self._exists(pair.path) or self._tree.is_removed(pair.path) or pair.path in vanishing
+            is_unneeded = pairing.survey.shows(pair.path) or self._tree.is_removed(pair.path) or pair.path in vanishing
             return pair.id in to_write or (pair.id in sync.active and not is_unneeded)
 
         wanted = {path for path, pair in missing.items() if is_due(pair)}
-        wanted |= {parent for path in wanted for parent in _ancestors(path) if not self._exists(parent)}
+        wanted |= {parent for path in wanted for parent in _ancestors(path) if not pairing.survey.shows(parent)}
         rows: list[PairRecord | Tombstone] = []
         try:
             for pair in (missing[path] for path in sorted(wanted & missing.keys())):

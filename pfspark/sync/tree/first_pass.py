@@ -6,7 +6,6 @@ from collections.abc import Collection
 
 from pfspark.model.constants import HIERARCHY
 from pfspark.query.state.readiness import Lag, lags
-from pfspark.sync.control.options import Options
 from pfspark.sync.tree.folders import FolderTree
 from pfspark.sync.tree.pairing import Pairing, is_first_pass
 from pfspark.sync.tree.summaries import Summaries
@@ -53,11 +52,8 @@ def _lags(sync: SyncPass, folders: Collection[str]) -> dict[str, Lag]:
 
 
 def _report(sync: SyncPass, path: FolderPath, lag: Lag, subject: str, entries: int) -> None:
-    cause = lag.describe(sync.store.name, subject)
-    sync.report(path, _waiting_notice(cause, sync.options, sync.traits.entry_noun), entries)
-
-
-def _waiting_notice(cause: str, options: Options, entry_noun: str) -> str:
     """Explain why a first pass waits, and how to go on."""
-    remedy = "Keep the rounds running at all sites" if options.watch else "Run rounds at all sites, and repeat this sync"
-    return f"the first pass waits, because {cause}. {remedy}. --no-wait starts at once, but can bring deleted {entry_noun}s back"
+    cause, noun = lag.describe(sync.store.name, subject), sync.traits.entry_noun
+    remedy = "Keep the rounds running at all sites" if sync.options.watch else "Run rounds at all sites, and repeat this sync"
+    notice = f"the first pass waits, because {cause}. {remedy}. --no-wait starts at once, but can bring deleted {noun}s back"
+    sync.report(path, notice, entries)
