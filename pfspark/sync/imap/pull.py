@@ -143,8 +143,9 @@ class Pull:
         sync, done = self._sync, 0
         if sync.options.sends:
             sync.prepare_posts(sync.lookup.values(unrecorded, "pair"))
-        messages = self._messages(unrecorded)
-        for batch in batched(messages, lambda each: len(each["raw"]), limits.MAX_BYTES, BATCH_MESSAGES, salvages=(ImapError,)):
+        for batch in batched(
+            self._messages(unrecorded), lambda each: len(each["raw"]), limits.MAX_BYTES, BATCH_MESSAGES, salvages=(ImapError,)
+        ):
             self._commit(batch)
             sync.reports.progress(done := done + len(batch), unrecorded.estimated_rows)
             batch.clear()
