@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sys
 from datetime import datetime, timedelta
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import TYPE_CHECKING, Annotated, Any, BinaryIO
 
 import typer
 
@@ -12,6 +12,7 @@ from pfspark.cli import options
 from pfspark.cli.commands.folders import PANEL
 from pfspark.cli.output import progress, screen
 from pfspark.errors import UsageError
+from pfspark.model.constants import MAX_BODY_BYTES
 from pfspark.model.units import counted, show_span
 
 if TYPE_CHECKING:
@@ -288,9 +289,20 @@ def _read_body(text: str | None, file: str | None) -> bytes:
     if file is None and sys.stdin.isatty():
         raise UsageError("No body specified. Use --text TEXT, --file FILE or standard input.")
     if file is None or file == "-":
-        return sys.stdin.buffer.read()
+        return _read_up_to_limit(sys.stdin.buffer)
     try:
         with open(file, "rb") as opened:
-            return opened.read()
+            return _read_up_to_limit(opened)
     except OSError as error:
         raise UsageError(f"Cannot read {file!r}: {error.strerror}. Check the path and permissions.") from None
+
+
+def _read_up_to_limit(source: BinaryIO) -> bytes:
+    """Read a body, or raise UsageError as soon as it exceeds the limit. The source may be endless."""
+    body = source.read(MAX_BODY_BYTES + 1)
+    if len(body) > MAX_BODY_BYTES:
+        raise UsageError(
+            f"The body is larger than {MAX_BODY_BYTES // 2**20} MiB. Split it into several items, or import its directory with "
+            "`pfspark import DIR --as files`."
+        )
+    return body

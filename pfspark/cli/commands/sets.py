@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import io
 import sys
+from collections.abc import Iterator
 from typing import Annotated
 
 import typer
@@ -16,6 +17,8 @@ from pfspark.errors import UsageError
 commands = typer.Typer()
 
 SET_HELP = "A set such as 'PFS1:1-11:17,PFS2:1-20'."
+MAX_LINE_CHARACTERS = 8_000_000
+"""The longest line of standard input. It holds up to a million ranges, which take about 350 MB of memory."""
 
 
 @commands.command("set", rich_help_panel="Change numbers")
@@ -44,10 +47,21 @@ def _run_from_stdin(json: bool) -> int:
     if isinstance(sys.stdin, io.TextIOWrapper):
         sys.stdin.reconfigure(errors="replace")  # invalid bytes fail one line, not the whole command
     code = 0
-    for result in cntext.run_lines(sys.stdin):
+    for result in cntext.run_lines(_input_lines()):
         _print_result(result, json)
         code |= result.startswith("error: ")
     return code
+
+
+def _input_lines() -> Iterator[str]:
+    """Yield the lines of standard input. An overlong line raises UsageError instead of being skipped, because it may not end."""
+    while line := sys.stdin.readline(MAX_LINE_CHARACTERS + 1):
+        if len(line.removesuffix("\n")) > MAX_LINE_CHARACTERS:
+            raise UsageError(
+                f"A line has more than {MAX_LINE_CHARACTERS:,} characters. Split its sets by origin, or use `pfspark.cnset` on "
+                "DataFrames."
+            )
+        yield line
 
 
 def _print_result(result: str, json: bool) -> None:

@@ -17,6 +17,9 @@ MAX_FILE_BYTES = 16 * 2**20
 """Maximum file size in bytes, about 100 times the size of a scenario with 1,000 steps."""
 MAX_KEY_PARTS = 32
 """Maximum number of parts in a dotted key. The deepest valid key has four, and TOML parsing cost is quadratic in the number."""
+MAX_DEPTH = 32
+"""Maximum nesting of tables and lists. Validation and its error messages recurse into a value."""
+_TOO_DEEP = f"A value is nested more than {MAX_DEPTH} levels deep. Remove the extra tables or lists."
 _PART = r"""(?:[\w-]++|"(?:[^"\\\n]|\\.)*+"|'[^'\n]*+')[ \t]*+\.[ \t]*+"""
 _BAD_ESCAPE = re.compile("Unescaped|Invalid hex value")
 _DOTTED = re.compile(rf"""(?<![\w."'\\-])(?:{_PART}){{{MAX_KEY_PARTS}}}""")
@@ -25,6 +28,8 @@ _DOTTED = re.compile(rf"""(?<![\w."'\\-])(?:{_PART}){{{MAX_KEY_PARTS}}}""")
 def load_document(source: Document, label: str = "declaration") -> tuple[Mapping[str, Any], str]:
     """Return a document's parsed content and its name for error messages: the file path, or `label` for a mapping."""
     if isinstance(source, Mapping):
+        if _is_deeper(source, MAX_DEPTH):
+            raise ScenarioError(f"{label}: {_TOO_DEEP}")
         return source, label
     path = Path(source)
     return parse_toml(text_of(path), str(path)), str(path)
@@ -71,7 +76,7 @@ def parse_toml(text: str, file: str) -> dict[str, Any]:
         location = f"{file}:{text.count(chr(10), 0, dotted.start()) + 1}"
         raise ScenarioError(f"{location}: A dotted key has more than {MAX_KEY_PARTS} parts. Use at most four, as in policy.x.y.")
     try:
-        return tomllib.loads(text)
+        document = tomllib.loads(text)
     except tomllib.TOMLDecodeError as error:
         line_match = re.search(r"at line (\d+)", str(error))
         line = line_match[1] if line_match else len(text.splitlines())
@@ -81,5 +86,18 @@ def parse_toml(text: str, file: str) -> dict[str, Any]:
             else ""
         )
         raise ScenarioError(f"{file}:{line}: Invalid TOML: {error}.{hint}") from None
-    except (ValueError, RecursionError) as error:  # a number with thousands of digits, or deeply nested lists
+    except ValueError as error:  # a number with thousands of digits
         raise ScenarioError(f"{file}: Cannot parse the TOML: {error}.") from None
+    except RecursionError:
+        raise ScenarioError(f"{file}: Cannot parse the TOML: {_TOO_DEEP}") from None
+    if _is_deeper(document, MAX_DEPTH):
+        raise ScenarioError(f"{file}: {_TOO_DEEP}")
+    return document
+
+
+def _is_deeper(value: object, levels: int) -> bool:
+    """Return whether a value has more than `levels` levels of tables and lists."""
+    if not isinstance(value, Mapping | list | tuple):
+        return False
+    children = value.values() if isinstance(value, Mapping) else value
+    return levels == 0 or any(_is_deeper(child, levels - 1) for child in children)
