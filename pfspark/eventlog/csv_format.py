@@ -66,13 +66,23 @@ def _is_record(cells: list[str], columns: list[str]) -> bool:
     return row.get("id", "").isdigit() or bool(re.match(DATE, row.get("date", "")))
 
 
+def _spans_records(cells: list[str], later_lines: list[str], delimiter: str, columns: list[str]) -> bool:
+    """Return whether a row includes another record because a closing quote is missing. `later_lines` follow its first line."""
+    position = columns.index("description")
+    suspects = later_lines
+    if {"id", "date"} <= set(columns[position:]) and position < len(cells):
+        # The row's own ID and date are on its last line. Those of another record would be inside the description.
+        suspects, columns = cells[position].split("\n")[:-1], columns[position:]
+    return any(_matches_layout(_cells(line, delimiter), columns) for line in suspects if line.count(delimiter) > 3)
+
+
 def _records(text: str, delimiter: str, columns: list[str]) -> Iterator[Record]:
     lines = text.split("\n")
     reader = csv.reader(io.StringIO(text), delimiter=delimiter, skipinitialspace=True)
     record, end = Record(1), 0
     for cells in reader:
         start, end = end + 1, reader.line_num
-        if any(_matches_layout(_cells(line, delimiter), columns) for line in lines[start:end] if line.count(delimiter) > 3):
+        if _spans_records(cells, lines[start:end], delimiter, columns):
             raise EventLogError(f"line {start} of the log: A quoted field runs into the next record. Add the closing quote.")
         if _is_record(cells, columns):
             yield record

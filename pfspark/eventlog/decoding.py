@@ -22,11 +22,13 @@ def decode(raw: bytes, encoding: str | None = None) -> tuple[str, list[str]]:
         The text, and notices about an assumed encoding or replaced bytes.
 
     Raises:
-        EventLogError: If the file is a binary event log.
+        EventLogError: If the file is a binary event log or is compressed.
         UsageError: If `encoding` is not a text encoding.
     """
     if raw.startswith(b"ElfFile\0") or raw[4:8] == b"LfLe":
         raise EventLogError(f"Cannot read a binary event log (.evtx or .evt). {EXPORT_HINT}")
+    if raw.startswith((b"\x1f\x8b", b"PK\x03\x04")):
+        raise EventLogError("Cannot read a compressed event log (gzip or zip). Unpack it first.")
     if encoding and encoding.isdigit():
         encoding = f"cp{encoding}"
     try:

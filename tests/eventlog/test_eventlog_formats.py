@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import csv
+import gzip
 import io
 import json
 import random
@@ -84,6 +85,10 @@ FORMATS: dict[str, tuple[str, Callable[[int, str], str]]] = {
     "XML": ("<?xml version='1.0' encoding='utf-16'?>", xml),
     "Format-List": ("\n", powershell),
     "Export-Csv": ("#TYPE Record\nMessage,Id,TimeCreated\n", lambda id, body: row(",", body, id, f"{DATE} {TIME}")),
+    "Export-Csv with more columns": (
+        "Message,Id,Version,ProviderName,TimeCreated\n",
+        lambda id, body: row(",", body, id, 0, SOURCE, f"{DATE} {TIME}"),
+    ),
     "CSV": (
         "Level,Date and Time,Source,Event ID,Task Category\n",
         lambda id, body: row(",", "", f"{DATE} {TIME}", SOURCE, id, "", body),
@@ -175,12 +180,19 @@ def test_unknown_date_format_is_reported() -> None:
         ("<Events><Event>", "Invalid XML"),
         (xml(3020, ""), "RenderedXml"),
         (f',{DATE},S,1,,"open\n,{DATE},S,2,,next', "closing quote"),
+        (f'Message,Id,Version,Source,Date\n"open,1,0,S,{DATE}\n"next",2,0,S,{DATE}', "line 2 .*closing quote"),
+        (f'Message,Id,Version,Source,Date\n"open\nstill,1,0,S,{DATE}\n"next",2,0,S,{DATE}', "line 2 .*closing quote"),
         (copied(1, "") + copied(1, "", "24/3/2009 1:00"), "mixes day-first"),
     ],
 )
 def test_invalid_log_is_rejected(text: str, message: str) -> None:
     with pytest.raises(EventLogError, match=message):
         parse(decode(text.encode())[0], ORIGINS)
+
+
+def test_compressed_log_is_refused_without_expanding_it() -> None:
+    with pytest.raises(EventLogError, match="Unpack it first"):
+        decode(gzip.compress(copied(3030, BODY).encode()))
 
 
 def test_unknown_encoding_is_refused() -> None:
