@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import re
 from collections.abc import Iterator
 from concurrent.futures import BrokenExecutor
@@ -14,6 +15,8 @@ from pyspark.errors import PySparkException
 from pfspark.errors import DamageError, LakeError
 from pfspark.model.schemas import STORED_TABLES
 from pfspark.spark.session import jvm_has_exited
+
+logger = logging.getLogger(__name__)
 
 SPARK_ERRORS = (PySparkException, Py4JError)
 """Exceptions that Spark raises for a failed read or write. Failures inside a job arrive as JVM exceptions."""
@@ -49,6 +52,13 @@ _NOT_FOUND = re.compile(r"NOT_FOUND|MISSING|DOES_NOT_EXIST|NOT_A_DELTA_TABLE|SIN
 _CONFLICT = re.compile(r"DELTA_CONCURRENT_|io\.delta\.exceptions\.Concurrent")
 _CATALOG_MANAGED = re.compile(r"DELTA_UNSUPPORTED_(?:CATALOG_MANAGED_TABLE_OPERATION|VACUUM_ON_MANAGED_TABLE)")
 _JVM_EXCEPTION = re.compile(r"(?<=: )(?:\w+\.)+\w*(?:Exception|Error): .+")
+_WORKER_EXCEPTION = re.compile(r'(?m)^  File ".*\n(?:  .*\n)*([\w.]+(?::.*)?)$')
+"""The line that follows the frames of a Python traceback."""
+_QUOTES_NO_VALUE = re.compile(
+    r"[\w.]+$|[\w.]*(?:Memory|Import|ModuleNotFound|Recursion|ArrowCapacity|ArrowNotImplemented)Error: |"
+    r"[\w.]+: (?:Max recursion depth reached|Recursion level in Arrow\w+ struct exceeded|\[PYTHON_VERSION_MISMATCH\])"
+)
+"""The exceptions of a Python worker whose messages are about its environment, its limits or types."""
 _CAUSES = re.compile(rf"{_DISK_FULL.pattern}|Permission denied|Read-only file system|File too large")
 _PROCESS_FAILURE = re.compile(
     rf"{_DISK_FULL.pattern}|{_JVM_EXITED}|OutOfMemoryError|Too many open files|ExecutorLostFailure|stopped SparkContext|"
@@ -156,11 +166,28 @@ def short_cause(error: BaseException) -> str:
     """Extract the line that states the cause from an error message, which may be a long JVM stack trace."""
     if cause := fixed_cause(error):
         return cause
+    if cause := _worker_cause(error):
+        return cause
     text, message = error_text(error), _message(error)
     causes = re.findall(r"(?m)^Caused by: (.+)", text) if _FAILED_READ in message else []
     match = _JVM_EXCEPTION.search(message)
     lines = [*causes[-1:], *([match[0]] if match else []), *filter(None, map(str.strip, message.splitlines()))]
     return next(iter(lines), type(error).__name__)[:300].rstrip(".")
+
+
+def _worker_cause(error: BaseException) -> str | None:
+    """Return the exception that a Python worker has raised, or None if the error has no traceback of one.
+
+    A cause may be stored in the lake, where a row's value could never be erased. A message that may quote one is only logged.
+    """
+    raised: list[str] = _WORKER_EXCEPTION.findall(error_text(error)) if isinstance(error, SPARK_ERRORS) else []
+    if not raised:
+        return None
+    line = raised[-1][:300].rstrip(". ")
+    if _QUOTES_NO_VALUE.match(line):
+        return f"a Python worker raised {line}"
+    logger.warning("A Python worker raised %s.", line)
+    return f"a Python worker raised {line.partition(':')[0]} (the message may quote a row, so only the call's output has it)"
 
 
 def fixed_cause(error: BaseException) -> str | None:

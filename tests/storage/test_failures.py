@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import pytest
 from py4j.protocol import Py4JNetworkError
-from pyspark.errors import PySparkException
+from pyspark.errors import PySparkException, PythonException
 
 from pfspark.cli.exit_codes import translate
 from pfspark.replication.hosts.peers import Peer, unreachable
-from pfspark.storage.failures import as_damage_error, is_process_failure, read_error
+from pfspark.storage.failures import as_damage_error, is_process_failure, read_error, short_cause, write_error
 from pfspark.storage.rounds.cursors import PeerRecord
+from pfspark.sync.control.health import message_of
+from pfspark.sync.table.delta.write_errors import storable_cause
 
 FILE = "s3a://mail/Forbidden/content/part-0.parquet"
 
@@ -92,3 +94,40 @@ def test_missing_connector_is_named(message, connector):
     error.__cause__ = cause
     warning = unreachable(Peer("main", "paris", "url", PeerRecord()), error).error
     assert f"Spark lacks the connector {connector}; `pfspark docs deployment`" in warning
+
+
+WORKER_OPENINGS = {
+    "classic": "An exception was thrown from the Python worker:\n",
+    "connect": "\n  An exception was thrown from the Python worker. Please see the stack trace below.\n",
+    "write": "[TASK_WRITE_FAILED] Task failed while writing rows.\nCaused by: org.apache.spark.api.python.PythonException: ",
+}
+
+
+def failed_worker(line, opening=WORKER_OPENINGS["classic"]):
+    frames = 'Traceback (most recent call last):\n  File "encoding.py", line 1, in write\n    write(batch)\n    ^^^^^\n'
+    handled = f"{frames}KeyError: 1\n\nDuring handling of the above exception, another exception occurred:\n\n"
+    return PythonException(f"{opening}{handled}{frames}{line}\n\n\tat org.apache.spark.Task.run(Task.scala:1)")
+
+
+@pytest.mark.parametrize("opening", WORKER_OPENINGS.values(), ids=list(WORKER_OPENINGS))
+@pytest.mark.parametrize(
+    "line",
+    ["pyarrow.lib.ArrowInvalid: Max recursion depth reached", "ModuleNotFoundError: No module named 'pfspark'", "MemoryError"],
+)
+def test_exception_of_a_python_worker_is_the_cause(line, opening):
+    error = failed_worker(line, opening)
+    assert short_cause(error) == storable_cause(error) == f"a Python worker raised {line}"
+
+
+@pytest.mark.parametrize("stored", [storable_cause, message_of, lambda error: str(write_error("lake", "content", error))])
+def test_value_in_the_exception_of_a_worker_is_logged_but_not_stored(stored, caplog):
+    line = "pyarrow.lib.ArrowInvalid: Failed to parse value: Alice"
+    text = stored(failed_worker(line))
+    assert "pyarrow.lib.ArrowInvalid" in text and "Alice" not in text
+    assert line in caplog.text
+
+
+@pytest.mark.parametrize("error", [ConnectionRefusedError(111, "Connection refused"), Py4JNetworkError("Answer is empty")])
+def test_exit_of_the_jvm_is_reported_with_its_probable_cause_and_remedy(error):
+    cause = storable_cause(error)
+    assert cause.startswith("The JVM exited") and "out of memory" in cause and "PFSPARK_MEMORY" in cause
