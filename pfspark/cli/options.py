@@ -6,7 +6,6 @@ import functools
 import inspect
 import logging
 import re
-import tomllib
 import warnings
 from collections.abc import Callable, Collection, Iterable
 from contextlib import contextmanager, suppress
@@ -19,7 +18,7 @@ import typer
 from pfspark.cli import completion
 from pfspark.cli.output import progress, screen
 from pfspark.cli.output.file_formats import Format
-from pfspark.errors import NameWarning, NoPlaceError, UsageError
+from pfspark.errors import NameWarning, NoPlaceError, PfsparkError, UsageError
 from pfspark.model.command_lines import split_remedies
 from pfspark.model.round_tokens import parse_round
 from pfspark.model.units import check_not_ahead, parse_duration, parse_time
@@ -279,9 +278,11 @@ def parse_policy(pairs: Iterable[str]) -> dict[str, Any]:
 
 
 def _value(text: str) -> Any:
+    from pfspark.config.files.documents import parse_toml
+
     try:
-        document = tomllib.loads(f"value = {text}")
-    except (ValueError, RecursionError):  # invalid TOML, a number with thousands of digits, or deep nesting
+        document = parse_toml(f"value = {text}", "value")
+    except PfsparkError:  # invalid TOML, a number with thousands of digits, or deep nesting
         return text
     fully_parsed = document.keys() == {"value"} and ("#" not in text or text.rstrip()[-1] in "\"'")
     return document["value"] if fully_parsed else text

@@ -22,6 +22,8 @@ from pfspark.model.constants import MAX_BODY_BYTES
 
 KEPT_BYTES = MAX_BODY_BYTES
 """Larger messages are not imported."""
+MAX_EXPANSION = 100
+"""How many times its size a gzip file may expand to, beyond one message of `KEPT_BYTES`. Mail expands about five times."""
 PST_POSITIONS = 2**22
 """Positions reserved for the items of one PST folder, which are numbered consecutively."""
 EMLX_LENGTH = re.compile(rb"(?:\xef\xbb\xbf)?[ \t]*(\d{1,12})[ \t\r]*\n")
@@ -92,7 +94,7 @@ def open_regular(path: Path | bytes, dir_fd: int | None = None) -> BinaryIO:
 def _stream(path: Path | bytes, gzipped: bool, first: int = 0, size: int = 0) -> Iterator[Callable[[int], bytes]]:
     """Yield a function that reads the file from offset `first`, decompressing it if `gzipped` is set.
 
-    The function raises OSError if the file is damaged or shorter than `size`.
+    The function raises OSError if the file is damaged, is shorter than `size` or exceeds `MAX_EXPANSION`.
     """
     with open_regular(path) as file, gzip.GzipFile(fileobj=file, mode="rb") as unpacked:
 
@@ -101,6 +103,8 @@ def _stream(path: Path | bytes, gzipped: bool, first: int = 0, size: int = 0) ->
                 block = unpacked.read1(count) if gzipped else file.read(count)
             except (EOFError, zlib.error, gzip.BadGzipFile) as error:
                 raise OSError(errno.EIO, f"Damaged gzip data: {error}") from error
+            if gzipped and unpacked.tell() > KEPT_BYTES + MAX_EXPANSION * file.tell():
+                raise OSError(errno.EFBIG, f"The gzip data expands more than {MAX_EXPANSION} times. Unpack the file first")
             if os.fstat(file.fileno()).st_size < size:
                 raise OSError(errno.EIO, "File was truncated during the import")
             return block

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gzip
 import io
 import sys
 from collections.abc import Iterator
@@ -10,9 +11,11 @@ from pathlib import Path
 import pytest
 
 from pfspark import cli
+from pfspark.cli import options
 from pfspark.cli.commands import items, sets
 from pfspark.config.files.documents import MAX_DEPTH, load_document, parse_toml
 from pfspark.errors import ScenarioError
+from pfspark.mail.files import split_mbox
 from pfspark.model.constants import MAX_BODY_BYTES
 
 PLACE = ["--store", "PFS1", "--folder", "/Sales"]
@@ -70,3 +73,19 @@ def test_mapping_has_the_same_nesting_limit() -> None:
     assert load_document(deepest)[0] is deepest
     with pytest.raises(ScenarioError, match="declaration: A value is nested more than 32 levels"):
         load_document({"policy": deepest})
+
+
+def test_endless_event_log_is_refused(capsys: pytest.CaptureFixture[str]) -> None:
+    assert cli.run(["log", "events", "--read", "/dev/zero", "--replid", "1=PFS1"]) == 2
+    assert "larger than 256 MiB. Export" in capsys.readouterr().err
+
+
+def test_excessive_gzip_expansion_is_refused(tmp_path: Path) -> None:
+    (file := tmp_path / "mbox.gz").write_bytes(gzip.compress(b"text\n" * 2**20) * 1000)
+    with pytest.raises(OSError, match="expands more than 100 times"):
+        list(split_mbox(file, gzipped=True))
+
+
+def test_deeply_nested_option_stays_text() -> None:
+    value = "{a.a.a.a.a.a.a.a.a.a=" * 200 + "1" + "}" * 200
+    assert options.parse_policy([f"interval={value}"]) == {"interval": value}

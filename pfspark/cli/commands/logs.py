@@ -7,7 +7,6 @@ from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from datetime import datetime, timedelta
 from itertools import chain, groupby
-from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, Literal, TypeVar
 
 import typer
@@ -28,6 +27,8 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 EventEntry = tuple[dict[str, Any], str]
 """An event's JSON record and its text."""
+MAX_LOG_BYTES = 256 * 2**20
+"""The largest exported event log, which is parsed in memory. Windows keeps 20 MB of the Application log by default."""
 
 commands = typer.Typer()
 log = typer.Typer(help="Show the history of messages, edits, events and rounds.")
@@ -281,9 +282,12 @@ def _read_server_log(file: str, table: Iterable[str], date_order: str | None, en
     if not len(pairs) == len(replids) == len({*replids.values()}):
         raise UsageError(f"Duplicate REPLID or origin in {' '.join(table)!r}. Specify one origin for each REPLID.")
     try:
-        raw = Path(file).read_bytes()
+        with open(file, "rb") as opened:
+            raw = opened.read(MAX_LOG_BYTES + 1)
     except OSError as error:
         raise UsageError(f"Cannot read {file!r}: {error.strerror}. Check the path and permissions.") from None
+    if len(raw) > MAX_LOG_BYTES:
+        raise UsageError(f"The log {file!r} is larger than {MAX_LOG_BYTES // 2**20} MiB. Export a shorter period.")
     text, notices = decode(raw, encoding)
     origins: dict[str | int, str] = {number: origin for origin, number in replids.items()}
     parsed = parse(text, origins, day_first=None if date_order is None else date_order == "dmy")
