@@ -22,6 +22,15 @@ _RANGE = ("cn_min", "cn_max")
 _POINT = "cn"
 
 
+def _stack(frames: Sequence[DataFrame]) -> DataFrame:
+    return reduce(lambda left, right: left.unionByName(right, allowMissingColumns=True), frames)
+
+
+def _measures(ranges: DataFrame, keys: Sequence[str]) -> list[str]:
+    """Return the columns other than the keys and endpoints. Through Spark Connect, this is a request to the server."""
+    return [name for name in ranges.columns if name not in (*keys, *_RANGE)]
+
+
 def _sweep(ranges: DataFrame, keys: Sequence[str], measures: Sequence[str]) -> DataFrame:
     """Return one row per range endpoint with the running sum of each measure.
 
@@ -65,8 +74,8 @@ def coverage(keys: Sequence[str], *layers: DataFrame) -> DataFrame:
     >>> coverage(["origin"], held, peer).select("cn_min", "cn_max", "held", "peer").orderBy("cn_min").collect()
     [Row(cn_min=1, cn_max=11, held=1, peer=1), Row(cn_min=12, cn_max=17, held=0, peer=1)]
     """
-    ranges = reduce(lambda left, right: left.unionByName(right, allowMissingColumns=True), layers)
-    measures = [name for name in ranges.columns if name not in (*keys, *_RANGE)]  # a request to the server in Spark Connect
+    ranges = _stack(layers)
+    measures = _measures(ranges, keys)
     covered = reduce(lambda any_so_far, name: any_so_far | (F.col(name) != 0), measures, F.lit(False))
     return _segments(_sweep(ranges, keys, measures), keys, covered, *measures)
 
@@ -98,8 +107,30 @@ def join_up(ranges: DataFrame, keys: Sequence[str], attributes: Sequence[str]) -
     return islands.groupBy(*keys, *attributes, "_island").agg(*bounds).select(*keys, *_RANGE, *attributes)
 
 
+def settle(keys: Sequence[str], keep: Column, *layers: DataFrame) -> DataFrame:
+    """Select the change numbers whose summed measures satisfy a condition.
+
+    Args:
+        keys: Columns that identify a set.
+        keep: Boolean expression over the summed measures.
+        *layers: DataFrames with the keys, `cn_min`, `cn_max` and integer measure columns.
+
+    Returns:
+        Canonical ranges.
+
+    Raises:
+        AnalysisException: If a required column is missing.
+
+    >>> peer = spark.createDataFrame([("PFS1", 1, 4, 1), ("PFS1", 5, 9, 1)],
+    ...                              "origin string, cn_min bigint, cn_max bigint, peer bigint")
+    >>> settle(["origin"], F.col("peer") > 0, peer).collect()
+    [Row(origin='PFS1', cn_min=1, cn_max=9)]
+    """
+    ranges = _stack(layers)
+    return _settle(ranges, keys, keep, *_measures(ranges, keys))
+
+
 def _settle(ranges: DataFrame, keys: Sequence[str], keep: Column, *measures: str) -> DataFrame:
-    """Return the canonical ranges of the change numbers whose summed measures satisfy `keep`."""
     points = _sweep(ranges, keys, measures)
     window = Window.partitionBy(*keys).orderBy(_POINT)
     previous = F.lag(keep, 1, False).over(window)
@@ -108,7 +139,7 @@ def _settle(ranges: DataFrame, keys: Sequence[str], keep: Column, *measures: str
 
 
 def _combine(left: DataFrame, right: DataFrame, keys: Sequence[str], keep: Column) -> DataFrame:
-    """Apply `_settle` to two sets, whose ranges are counted in the measures `_left` and `_right`."""
+    """Apply `settle` to two sets, whose ranges are counted in the measures `_left` and `_right`."""
     layers = _layer(left, keys, _left=1, _right=0).unionAll(_layer(right, keys, _left=0, _right=1))
     return _settle(layers, keys, keep, "_left", "_right")
 
@@ -204,6 +235,26 @@ def size(ranges: DataFrame, by: Sequence[str]) -> DataFrame:
         AnalysisException: If a required column is missing.
     """
     return ranges.groupBy(*by).agg(F.sum(F.col("cn_max") - F.col("cn_min") + 1).alias("size"))
+
+
+def contains(outer: DataFrame, inner: DataFrame, by: Sequence[str], keys: Sequence[str] = KEYS) -> DataFrame:
+    """Test whether one set contains another, like GTID_SUBSET.
+
+    Args:
+        outer: Ranges of the candidate superset.
+        inner: Ranges of the candidate subset.
+        by: Columns to group by. Must be a subset of `keys`.
+        keys: Columns that identify a set.
+
+    Returns:
+        The `by` columns and a boolean `contained` for each group of `inner`. Empty sets have no row.
+
+    Raises:
+        AnalysisException: If a required column is missing.
+    """
+    outside = subtract(inner, outer, keys).select(*by).distinct().withColumn("contained", F.lit(False))
+    groups = inner.select(*by).distinct()
+    return groups.join(outside, list(by), "left").withColumn("contained", F.coalesce("contained", F.lit(True)))
 
 
 def within(rows: DataFrame, ranges: DataFrame, keys: Sequence[str]) -> DataFrame:

@@ -14,12 +14,14 @@ from __future__ import annotations
 
 import difflib
 import re
+from bisect import bisect_right
 from collections.abc import Iterable, Iterator, Mapping
+from operator import itemgetter
 
 from pfspark.errors import CnSetError, PfsparkError, UsageError
 
 __all__ = [
-    "CnSet", "Ranges", "canonical", "contains", "intersect", "is_number", "is_store_name", "label", "label_key",
+    "CnSet", "Ranges", "canonical", "contains", "intersect", "is_number", "is_store_name", "label", "label_key", "meets",
     "parse", "parse_log", "show", "size", "split_label", "subtract", "union",
 ]  # fmt: skip
 
@@ -336,6 +338,26 @@ def intersect(one: CnSet, other: CnSet) -> CnSet:
         The numbers in both sets.
     """
     return subtract(one, subtract(one, other))
+
+
+def meets(one: CnSet, label: str, low: int, high: int) -> bool:
+    """Test whether a set overlaps a range.
+
+    Args:
+        one: Set to search.
+        label: Origin of the range.
+        low: First number of the range.
+        high: Last number of the range.
+
+    Returns:
+        True if the set contains any number in the range.
+
+    >>> meets(parse("A:1-3:7"), "A", 4, 6), meets(parse("A:1-3:7"), "A", 4, 7)
+    (False, True)
+    """
+    ranges = one.get(label, ())
+    before = bisect_right(ranges, high, key=itemgetter(0))
+    return before > 0 and ranges[before - 1][1] >= low
 
 
 def contains(one: CnSet, other: CnSet) -> bool:

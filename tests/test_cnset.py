@@ -91,10 +91,17 @@ def computed(spark: SparkSession) -> dict[str, list[Any]]:
         "union": cnset.union(left, right, KEYS),
         "subtract": cnset.subtract(left, right, KEYS),
         "intersect": cnset.intersect(left, right, KEYS),
+        "contains": cnset.contains(left, right, ["case"], KEYS),
         "size": cnset.size(cnset.canonical(left, KEYS), ["case"]),
         "line": cnset.coverage(KEYS, left.withColumn("held", F.lit(1)), right.withColumn("told", F.lit(2))),
         "join_up": cnset.join_up(
             cnset.coverage(KEYS, left.withColumn("held", F.lit(1)), right.withColumn("told", F.lit(2))), KEYS, ["told"]
+        ),
+        "settle": cnset.settle(
+            KEYS,
+            (F.col("held") > 1) | (F.col("told") == 2),
+            left.withColumn("held", F.lit(1)),
+            right.withColumn("told", F.lit(2)),
         ),
         "within": cnset.within(left.select(*KEYS, F.col("cn_min").alias("cn")), cnset.canonical(right, KEYS), KEYS),
         "without": cnset.without(left.select(*KEYS, F.col("cn_min").alias("cn")), right, KEYS),
@@ -121,6 +128,12 @@ def test_operations_match_python_sets_and_are_canonical(computed: dict[str, list
     assert not list(mismatches(ranges_by_case(computed[operation]), {case: spans for case, spans in expected.items() if spans}))[
         :3
     ]
+
+
+def test_contains_has_a_row_for_each_inner_set(computed: dict[str, list[Any]]) -> None:
+    expected = {case: numbers(right) <= numbers(left) for case, (left, right) in enumerate(cases()) if right}
+    assert set(expected.values()) == {True, False}
+    assert not list(mismatches({row["case"]: row["contained"] for row in computed["contains"]}, expected))[:3]
 
 
 def test_size_counts_numbers(computed: dict[str, list[Any]]) -> None:
@@ -161,6 +174,19 @@ def test_join_up_merges_only_adjacent_equal_ranges(computed: dict[str, list[Any]
     for row in computed["join_up"]:
         found[row["case"]].append((row["cn_min"], row["cn_max"], row["told"]))
     assert not list(mismatches({case: sorted(segments) for case, segments in found.items()}, expected))[:3]
+
+
+def test_settle_keeps_numbers_that_satisfy_condition(computed: dict[str, list[Any]]) -> None:
+    expected = {}
+    for case, (left, right) in enumerate(cases()):
+        kept = {
+            number
+            for number in numbers([*left, *right])
+            if sum(low <= number <= high for low, high in left) > 1 or sum(low <= number <= high for low, high in right) == 1
+        }
+        if kept:
+            expected[case] = ranges(kept)
+    assert not list(mismatches(ranges_by_case(computed["settle"]), expected))[:3]
 
 
 @pytest.mark.parametrize("name", ["within", "without"])
@@ -229,6 +255,21 @@ def test_vectors(vector_results: dict[int, str], index: int) -> None:
     operation, one, other, expected = VECTORS[index]
     assert vector_results.get(index, "") == expected
     assert cntext.run_set(operation, one, other) == expected  # and so without Spark
+
+
+def test_subsets(spark: SparkSession) -> None:
+    """23 and 23-25 are within 21-57, and 20-25 is not. An empty inner set has no row."""
+    pairs = [
+        (0, "A:21-57", "A:23"),
+        (1, "A:21-57", "A:23-25"),
+        (2, "A:21-57", "A:20-25"),
+        (3, "B:1-99", "A:1"),
+        (4, "A:1", ""),
+    ]
+    texts = frame_of(spark, pairs, "case bigint, outer string, inner string")
+    outer, inner = (cnset.from_text(texts.select("case", text), text) for text in ("outer", "inner"))
+    found = {row["case"]: row["contained"] for row in cnset.contains(outer, inner, ["case"], KEYS).collect()}
+    assert found == {0: True, 1: True, 2: False, 3: False}
 
 
 def test_size_of_full_range_does_not_overflow(spark: SparkSession) -> None:
