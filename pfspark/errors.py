@@ -15,6 +15,11 @@ from __future__ import annotations
 
 from typing import Any
 
+JVM_EXITED_MESSAGE = (
+    "The JVM was killed or ran out of memory. Check `pfspark log edits` and `pfspark log rounds` for committed "
+    "work, then retry. To increase memory, set PFSPARK_MEMORY=4g."
+)
+
 
 class NameWarning(UserWarning):
     """A new folder, store or site has a name that is easy to confuse with another, or that had to be shortened."""

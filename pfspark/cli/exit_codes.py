@@ -6,7 +6,7 @@ import errno
 import sys
 
 from pfspark.cli import daemon
-from pfspark.errors import LakeError, PfsparkError, SparkStartError, UsageError
+from pfspark.errors import JVM_EXITED_MESSAGE, LakeError, PfsparkError, SparkStartError, UsageError
 from pfspark.model.units import short_repr
 
 INTERRUPTED = daemon.INTERRUPTED
@@ -15,10 +15,6 @@ USAGE_ERROR = 2
 UNEXPECTED_ERROR = 1
 SPARK_MODULES = ("pyspark", "py4j", "delta")
 """The modules that a cluster provides and the `local` extra installs."""
-JVM_EXITED_MESSAGE = (
-    "The JVM was killed or ran out of memory. Check `pfspark log edits` and `pfspark log rounds` for committed "
-    "work, then retry. To increase memory, set PFSPARK_MEMORY=4g."
-)
 
 
 def exit_code(error: BaseException | None) -> int:

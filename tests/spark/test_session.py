@@ -334,17 +334,24 @@ def test_jvm_exits_when_out_of_memory(tmp_path: Path) -> None:
     script = """
 import logging
 logging.getLogger().addHandler(logging.NullHandler())
+from pfspark import Lake
 from pfspark.cli import exit_codes as ends
+from pfspark.errors import PfsparkError
 from pfspark.spark.session import open_session
 spark = open_session()
 print(spark.conf.get("spark.driver.memory"))
+lake = Lake.create("lake", spark)
 try:
     spark._jvm.java.util.ArrayList(500_000_000)  # fatal in any thread, including one that fetches task results
 except Exception as error:
     print(ends.translate(error))
+try:
+    lake.sql("SELECT 1")
+except PfsparkError as error:
+    print(error)
 """
     done = python(script, cwd=tmp_path, PFSPARK_MEMORY="700m")
-    assert (done.stdout.splitlines(), done.stderr) == (["700m", exit_codes.JVM_EXITED_MESSAGE], "")
+    assert (done.stdout.splitlines(), done.stderr) == (["700m", *[exit_codes.JVM_EXITED_MESSAGE] * 2], "")
     with pytest.raises(SparkStartError, match=r"Invalid heap size '4 GB'\. Set PFSPARK_MEMORY to a value such as 4g"):
         session._heap("4 GB")
 

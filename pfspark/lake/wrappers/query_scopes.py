@@ -9,8 +9,10 @@ from typing import Any, TypeVar
 
 from pyspark.sql import DataFrame
 
+from pfspark.errors import JVM_EXITED_MESSAGE, SparkStartError
 from pfspark.lake.wrappers.recent_checks import reusing_checks
 from pfspark.spark.scratch import leases, scopes
+from pfspark.spark.session import jvm_has_exited
 
 C = TypeVar("C", bound=type)
 
@@ -26,13 +28,18 @@ def with_scratch_scopes(cls: C) -> C:
 def query_scope(method: Callable[..., Any]) -> Callable[..., Any]:
     """Make each call of a method a scope and a block of `reusing_checks`.
 
-    If it returns a DataFrame, that gets a lease on all that the scope holds.
+    If it returns a DataFrame, that gets a lease on all that the scope holds. If the JVM has died, it raises SparkStartError.
     """
 
     @scopes.scoped
     def run(self: Any, /, *args: Any, **kwargs: Any) -> Any:
-        with scopes.recording() as read, reusing_checks():
-            result = method(self, *args, **kwargs)
+        try:
+            with scopes.recording() as read, reusing_checks():
+                result = method(self, *args, **kwargs)
+        except ConnectionError as error:  # Py4J passes on what its socket raises
+            if jvm_has_exited():
+                raise SparkStartError(JVM_EXITED_MESSAGE) from error
+            raise
         if isinstance(result, DataFrame):
             leases.grant(result, self._context.runner.materializer, read)
         return result
