@@ -169,3 +169,13 @@ def test_deepest_column_arrives_and_a_deeper_one_is_refused_by_name(hosts):
 def test_text_of_another_site_is_no_type():
     texts = {"": "CHAR(4)", "/a": "STRING COLLATE x) --", "/b": "STRING COLLATE UNICODE_CI", "/c": "INT"}
     assert ColumnLayout(texts=texts).texts == {"": "CHAR(4)", "/b": "STRING COLLATE UNICODE_CI"}
+
+
+@pytest.mark.exhaustive
+def test_call_says_once_which_tables_lack_a_key_and_proposes_a_unique_column(hosts, caplog):
+    eu, us = hosts
+    for name in "a", "b", "declared":
+        eu[name].create("SELECT 1 AS same, nullif(id, 0) AS partial, id FROM range(3)")
+    eu.replicate(keys={"declared": False}), us.replicate(), eu.replicate()
+    [warning] = (each for each in caplog.messages if "no key" in each)
+    assert f"{eu.path}/a, {eu.path}/b have no key" in warning and "--key a=id" in warning

@@ -33,6 +33,7 @@ from pfspark.sync.replicate.disguised_tables import delta_ids, is_guarded, with_
 from pfspark.sync.replicate.exclusions import after_limited_call, after_whole_call
 from pfspark.sync.replicate.matching import find_members
 from pfspark.sync.replicate.member import GROUP, THREADS, Member, Outcome, Shared, make_pass, observe_all, verify_table
+from pfspark.sync.replicate.missing_keys import warn_about_missing_keys
 from pfspark.sync.replicate.request import SchemaRequest
 from pfspark.sync.replicate.results import table_result
 from pfspark.sync.replicate.schema_sweep import sweep_after_call
@@ -91,6 +92,7 @@ def make_call(request: SchemaRequest, recorder: HealthRecorder, renew: Renew, re
     if listed is None and members and (shared.parent.is_uncreated or not shared.of_tables) and not options.verify:
         recorder.update(is_uncreated=discovery.list_names(site.tables.spark, request.schema) is None)
     _warn_once(request, result, recorder.health.call)
+    warn_about_missing_keys(result.keyless)
     if options.verify and not options.dry_run:
         record_verifications(site, {**result.verified, **_verification_of_schema(request, recorder.health, result)}, began)
     elif not (options.verify or options.is_repair or options.dry_run):

@@ -9,6 +9,7 @@ from pfspark.query.syncs.sweeps import Sweeps
 from pfspark.sync.replicate.member import Member, Outcome
 from pfspark.sync.replicate.results import TableResult, table_result
 from pfspark.sync.table.checks.verification import Verification
+from pfspark.sync.table.request import Request
 
 
 @dataclass
@@ -24,6 +25,7 @@ class CallResult:
         table_ids: The Delta ID of each table that has been read.
         verified: The outcome of each verification by the ID of the table's sync.
         declined: The tables that must stay local from now on: a first pass was rejected, or an excluded table was renamed.
+        keyless: The tables that have just started to replicate without a key, although no user has chosen that.
         omissions: The message about what only the limits of earlier calls have kept this one from doing, if anything.
         has_edits: Whether the call has submitted any edit to the lake, which must then be sent to the other sites.
     """
@@ -36,6 +38,7 @@ class CallResult:
     table_ids: dict[str, str] = field(default_factory=dict)
     verified: dict[str, Verification | PfsparkError] = field(default_factory=dict)
     declined: list[str] = field(default_factory=list)
+    keyless: list[Request] = field(default_factory=list)
     omissions: str | None = None
     has_edits: bool = False
 
@@ -57,6 +60,8 @@ class CallResult:
             self.table_ids[member.name] = member.observed.table.detail.id
         if outcome.is_declined:
             self.declined.append(member.name)
+        if outcome.lacks_key:
+            self.keyless.append(member.request)
         if outcome.verified:
             self.verified[member.sync_id] = outcome.verified
 

@@ -123,6 +123,7 @@ class Outcome(NamedTuple):
         is_recorded: Whether its own health shows any problem of that result.
         verified: The outcome of its verification, which the call must record.
         is_declined: Whether its first pass was rejected, so that it must stay local.
+        lacks_key: Whether it has just started to replicate without a key, although no user has chosen that.
     """
 
     result: TableResult | None
@@ -130,6 +131,7 @@ class Outcome(NamedTuple):
     is_recorded: bool = True
     verified: Verification | PfsparkError | None = None
     is_declined: bool = False
+    lacks_key: bool = False
 
 
 def observe_all(shared: Shared, members: Sequence[Member], pool: ThreadPoolExecutor) -> list[Member]:
@@ -288,7 +290,15 @@ def make_pass(member: Member, shared: Shared) -> Outcome:
     result = table_result(counts, " ".join(problems) or None)
     if logs and (version := logs[-1].previous_version) is not None:
         result["previous_version"] = version
-    return Outcome(result, has_edits)
+    return Outcome(result, has_edits, lacks_key=_newly_lacks_key(member, shared, recorder.health.table))
+
+
+def _newly_lacks_key(member: Member, shared: Shared, facts: TableFacts | None) -> bool:
+    """Return whether a table has just lost its key, or this site has just started it without one, and no user has chosen that."""
+    request, earlier = member.request, shared.known.get(member.sync_id)
+    former = earlier.table.key if earlier and earlier.table else None
+    is_new_here = former is None and member.creator == request.store.name
+    return bool(facts and facts.key == [] and (former or is_new_here)) and request.key != () and not request.is_keyless
 
 
 def _as_problem(request: Request, notice: str) -> str:

@@ -110,7 +110,7 @@ def _notice(observed: Observation, write: Write, subject: str, entries: int) -> 
         repairs.append(f"To replace the tables of the other sites with it, {commands.reseed()}")
     elif write is Write.UPDATES:
         repairs.append(f"If its rows may repeat, {commands.with_key(()).repeat()}")
-        repairs.append(f"Otherwise give it a key. {key_choice.how_to_add_key(observed)}")
+        repairs.append(f"Otherwise give it a key. {key_choice.how_to_add_key(observed.request, observed.table)}")
     cause = f"it is unchanged, and waits for a decision about {subject or 'its replacement'}"
     return Notice(cause, ". ".join([write.value, *repairs, commands.decide()]), entries, Kind.HOLD)
 

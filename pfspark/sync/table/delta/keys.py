@@ -1,4 +1,4 @@
-"""Find the key that a user has declared for a table.
+"""Find the key that a user has declared for a table, or a column to propose as one.
 
 A key is a sorted tuple of lower-case column names. An empty tuple declares that there is no key, and None declares nothing.
 """
@@ -8,11 +8,19 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable
 
+from pyspark.sql import DataFrame
+from pyspark.sql import functions as F
+
 from pfspark.errors import UsageError
 from pfspark.storage import locations
+from pfspark.sync.table.delta.fallbacks import try_read
 from pfspark.sync.table.delta.layouts import KEY_PROPERTY
 from pfspark.sync.table.delta.user_table import UserTable
+from pfspark.sync.table.rows import columns
+from pfspark.sync.table.rows.row_identity import is_usable_key
 
+_CANDIDATES, _SAMPLED_ROWS = 8, 10_000
+"""How many of a table's first columns and rows are searched for a unique column, before one is checked in all rows."""
 _PRIMARY_KEY = re.compile(r"PRIMARY KEY \(((?:`(?:[^`]|``)*`|[^)`])*)\)")
 _COLUMN = re.compile(r"`(?:[^`]|``)*`|[^\s,`]+")
 
@@ -60,3 +68,23 @@ def primary_key(description: Iterable[tuple[str, str]]) -> tuple[str, ...] | Non
             # `split_schema` serves only to remove the backticks from a quoted name.
             return key_names(locations.split_schema(each)[0] for each in names)
     return None
+
+
+def unique_column(table: UserTable) -> str | None:
+    """Return a column that has another value in each row and could be a key, or None if none is found."""
+    names = dict(zip(columns.value_names(table.schema), table.schema.names, strict=True))
+    candidates = [value for value, name in names.items() if is_usable_key(table.schema, [name])][:_CANDIDATES]
+
+    def search() -> str | None:
+        in_sample = _unique_in(table.rows().limit(_SAMPLED_ROWS), candidates)
+        return next((names[each] for each in _unique_in(table.rows(), in_sample[:1])), None)
+
+    return try_read(search, f"Cannot search {table.name.shown} for a unique column")
+
+
+def _unique_in(rows: DataFrame, names: list[str]) -> list[str]:
+    """Return those columns that have neither nulls nor repeated values in some rows."""
+    if not names:
+        return []
+    [found] = rows.agg(*((F.count_distinct(each) == F.count("*")).alias(each) for each in names)).collect()
+    return [each for each in names if found[each]]

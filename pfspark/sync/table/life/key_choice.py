@@ -11,6 +11,7 @@ from pfspark.errors import RefusedError, UsageError
 from pfspark.model.command_lines import run
 from pfspark.sync.table.change_sets.manifests import describe_key
 from pfspark.sync.table.delta import keys
+from pfspark.sync.table.delta.view import TableView
 from pfspark.sync.table.life.column_lists import require_listed_key
 from pfspark.sync.table.life.observation import Observation
 from pfspark.sync.table.request import Request
@@ -42,8 +43,7 @@ def key_of_pass(observed: Observation) -> tuple[str, ...]:
             f"No rows of table {request.name.shown} have arrived from another site, so its key is unknown. Nothing was changed. "
             f"{_NAME_A_KEY} To fetch the rows of other sites first, {request.commands.of_lake('run', '--flush')}."
         )
-    require_listed_key(request, NO_KEY)  # a refusal makes the warning needless
-    _warn_about_missing_key(observed)
+    require_listed_key(request, NO_KEY)
     return NO_KEY
 
 
@@ -65,18 +65,14 @@ def key_for_reseed(observed: Observation) -> tuple[str, ...]:
 
 
 def check_new_key(observed: Observation, key: tuple[str, ...]) -> None:
-    """Warn if a reseed leaves the table without a key, or raise RefusedError if the call insists on one.
+    """Raise RefusedError if a reseed leaves the table without a key, although the call insists on one.
 
     Nothing happens if the user has declared that the table has no key, or if it had none before.
     """
     request = observed.request
-    if key or NO_KEY in (request.key, _former_key(observed)):
-        return
-    if request.insists_on_key:
-        raise RefusedError(
-            f"The key of table {request.name.shown} is unknown. Nothing was changed. {_NAME_A_KEY} {how_to_add_key(observed)}."
-        )
-    _warn_about_missing_key(observed)
+    if request.insists_on_key and not key and NO_KEY not in (request.key, _former_key(observed)):
+        example = how_to_add_key(request, observed.table)
+        raise RefusedError(f"The key of table {request.name.shown} is unknown. Nothing was changed. {_NAME_A_KEY} {example}.")
 
 
 def warn_about_other_key(observed: Observation) -> None:
@@ -120,19 +116,9 @@ def _former_key(observed: Observation) -> tuple[str, ...] | None:
     return state.table.key if state else next((each.manifest.key for each in reversed(listing.sets)), None)
 
 
-def how_to_add_key(observed: Observation) -> str:
-    """Return a sentence without its period that shows how to give the table a key, using its first suitable column."""
-    table = observed.table
-    assert table is not None
-    if (first := next((each for each in table.schema.names if is_usable_key(table.schema, [each])), None)) is None:
+def how_to_add_key(request: Request, table: TableView | None) -> str:
+    """Return a sentence without its period that shows how to give a table a key, with a column that is unique if it has one."""
+    if table is None or (unique := keys.unique_column(table)) is None:
         return f"To learn how, {run('docs', 'replicate')}"
-    reseed = observed.request.commands.with_key((first,)).reseed()
-    return f"For example, to make it the column {first}, and replace the tables of the other sites with this one, {reseed}"
-
-
-def _warn_about_missing_key(observed: Observation) -> None:
-    """Warn that the table is replicated without a key although the user has not declared that, and show how to add one."""
-    logger.warning(
-        "Table %s has no key, so an update replicates as a deletion and an insertion. That suits logs and derived tables. If "
-        "several sites update its rows, give it a key. %s.", observed.request.name.shown, how_to_add_key(observed),
-    )  # fmt: skip
+    reseed = request.commands.with_key((unique,)).reseed()
+    return f"For example, to make it the column {unique}, and replace the tables of the other sites with this one, {reseed}"
