@@ -232,7 +232,7 @@ def test_restored_lake_sends_nothing_that_a_later_file_keeps_local(hosts, tmp_pa
     eu.lake.backup(tmp_path / "backup", verify=False)
     snapshot = Snapshot(eu)
     declare(hosts, exclude=["salaries"], tables={"t": {"columns": ["id", "v"]}})
-    eu.replicate(), us.replicate()
+    eu.replicate(exclude="tmp_*"), us.replicate()
     eu["t"].sql("UPDATE $t SET v = 'new', salary = 'secret-salary'"), eu["salaries"].create(SECRETS)
     if source == "backup":
         eu.sites.roll_back("eu", tmp_path / "backup")
@@ -240,6 +240,7 @@ def test_restored_lake_sends_nothing_that_a_later_file_keeps_local(hosts, tmp_pa
             assert eu.replicate() == {} and "the lake was restored" in eu.problems["t"] and "salaries" in eu.problems
     else:
         snapshot.restore_lake()
+    eu.replicate(exclude="tmp_*")  # its limits now differ from those of the backup
     settle(eu, us)
     assert us.contents() == {"t": [(1, "new")]} and (eu.problems, us.problems) == ({}, {})
     assert not (has_secret(eu) or has_secret(us))
@@ -255,9 +256,10 @@ def test_copy_of_a_table_with_fewer_sites_is_not_sent_unasked(hosts):
     eu["salaries"].create(SALARIES), eu["backup"].create(SALARIES)
     eu.declare(tables={"salaries": {"sites": ["eu"]}})
     assert eu.replicate().keys() == {"salaries"} and "may be a copy of salaries" in eu.problems["backup"]
-    eu.drop("salaries")  # as if it were rebuilt and renamed between two calls
+    eu.drop("salaries"), eu["pay"].create(SALARIES)  # it is rebuilt and renamed between two calls
+    eu["backup"].sql("ALTER TABLE $t ADD COLUMN note STRING")
     eu.replicate(), us.replicate()
-    assert "may be a copy of salaries" in eu.problems["backup"] and not has_secret(us)
+    assert all("may be a copy of salaries" in eu.problems[each] for each in ("backup", "pay")) and not has_secret(us)
 
 
 @pytest.mark.exhaustive

@@ -200,6 +200,7 @@ class Call(BaseModel, frozen=True):
         exclude: The patterns that the last call without `--table` has excluded, or None if an earlier release has made it.
         local: The tables that the `CallLimits` or the files keep from replicating.
         guarded_ids: The recent Delta IDs of each table that is excluded by name, or has its own sites or columns.
+        copies: The new tables that are not sent because they may be copies, each with the name of its limited original.
         unlisted: The tables that the file of some site keeps from this one, whether or not it has them.
         included: The patterns that calls with `--table` have replicated all the same, each with the time of a recent one.
         restores: The restores after which the site has caught up, so that it knows its latest limits again.
@@ -216,6 +217,7 @@ class Call(BaseModel, frozen=True):
     exclude: list[str] | None = None
     local: list[str] = []
     guarded_ids: dict[str, list[str]] = {}
+    copies: dict[str, str] = {}
     unlisted: list[str] = []
     included: dict[str, datetime] = {}
     restores: Restores = Restores()

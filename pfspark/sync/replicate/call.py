@@ -87,7 +87,8 @@ def make_call(request: SchemaRequest, recorder: HealthRecorder, renew: Renew, re
             request = replace(request, permissions=request.permissions.without(result.declined))
             limits = request.permissions.limits
             recorder.update(limits=limits)
-            result.has_edits |= stored_limits.store_in_folder(request, limits, folders)
+            if not catch_up.after_restore:  # that would supersede the later declaration for which the site waits
+                result.has_edits |= stored_limits.store_in_folder(request, limits, folders)
     # If the schema did not exist and has never had tables, note whether the passes have created it (see `missing_schema`).
     if listed is None and members and (shared.parent.is_uncreated or not shared.of_tables) and not options.verify:
         recorder.update(is_uncreated=discovery.list_names(site.tables.spark, request.schema) is None)
@@ -102,7 +103,7 @@ def make_call(request: SchemaRequest, recorder: HealthRecorder, renew: Renew, re
         last_round = snapshot.row.round if options.receives else 0
         call = Call(
             at=datetime.now(UTC), round=last_round, left_out=left_out, local=local, unlisted=unlisted, noted=sorted(result.notes),
-            restores=catch_up.restores,
+            restores=catch_up.restores(covers_schema=not request.choices.tables),
         )  # fmt: skip
         sweeps, has_swept = sweep_after_call(request, shared, folders, recorder.health.sweeps)
         _give_sign_of_life(request, recorder, call, result, sweeps, catch_up.awaited, listed or ())
@@ -240,13 +241,19 @@ def _give_sign_of_life(
     problems |= {name: storable(each) for name, each in result.problems.items()}
     unmatched = {*result.unmatched, *(last.unmatched if choices.tables or not choices.exclude else ())}
     is_recent = abs(call.at - last.at) < SIGN_OF_LIFE and ignored <= {*last.ignored} and unmatched <= {*last.unmatched}
-    changes = {"name": request.schema.shown, "ignored": sorted(ignored), "unmatched": sorted(unmatched), "problems": problems}
+    changes: dict[str, object] = {
+        "name": request.schema.shown,
+        "ignored": sorted(ignored),
+        "unmatched": sorted(unmatched),
+        "problems": problems,
+    }
+    changes["copies"] = {name: each for name, each in last.copies.items() if not request.selects(name)} | result.copies
     exclusions = (
         after_limited_call(last, choices.tables, call.at) if choices.tables else after_whole_call(last, choices.exclude, call.at)
     )
     call = call.model_copy(update=changes | exclusions)
     is_same = is_recent and problems == last.problems and sweeps == recorder.health.sweeps
-    is_same &= last.model_copy(update=exclusions) == last
+    is_same &= last.model_copy(update=exclusions) == last and call.copies == last.copies
     is_same &= (call.local, call.unlisted, call.noted, call.restores) == (last.local, last.unlisted, last.noted, last.restores)
     ids = {name: each for name, each in with_ids(last.guarded_ids, result.table_ids).items() if is_guarded(request, name)}
     if not (is_same := is_same and ids == last.guarded_ids):

@@ -22,6 +22,7 @@ class CallResult:
         unmatched: The warning about each pattern of `exclude` that matches no name.
         notes: The warnings that only one call gives, each by a subject that stays the same while it applies.
         problems: The problems of the tables that have no health of their own.
+        copies: The original of each new table that is not sent because it may be a copy.
         table_ids: The Delta ID of each table that has been read.
         verified: The outcome of each verification by the ID of the table's sync.
         declined: The tables that must stay local from now on: a first pass was rejected, or an excluded table was renamed.
@@ -35,6 +36,7 @@ class CallResult:
     unmatched: dict[str, str] = field(default_factory=dict)
     notes: dict[str, str] = field(default_factory=dict)
     problems: dict[str, str] = field(default_factory=dict)
+    copies: dict[str, str] = field(default_factory=dict)
     table_ids: dict[str, str] = field(default_factory=dict)
     verified: dict[str, Verification | PfsparkError] = field(default_factory=dict)
     declined: list[str] = field(default_factory=list)

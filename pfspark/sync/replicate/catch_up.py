@@ -33,7 +33,8 @@ class CatchUp:
     def __init__(self, shared: Shared, folders: SchemaFolders, *, may_wait: bool) -> None:
         """`folders` are those of all tables, before the call adds any replica. `may_wait` is False with --no-wait."""
         self._site, self.by_table = shared.site, dict[str, Wait]()
-        self._is_new = not shared.of_tables or UNKNOWN_TABLES in shared.parent.awaited
+        self._has_tables = bool(shared.of_tables)
+        self._is_new = not self._has_tables or UNKNOWN_TABLES in shared.parent.awaited
         earlier = {*shared.parent.awaited}
         self._folders, self._others, self._may_wait = folders.by_table, folders.limits.keys() - {shared.site.name}, may_wait
         self._unchecked = {name for name, each in self._folders.items() if self._is_new or name in earlier or each.folder is None}
@@ -60,18 +61,18 @@ class CatchUp:
     def after_restore(self) -> Wait | None:
         """The wait that must end before a restored lake makes any pass, which could send what a later file keeps at this site.
 
-        A lake that was restored from a backup and can read no other site believes that it is up to date, so it waits for one.
+        After a backup, that includes any unreachable site, which may be the only one to know that the lake is not up to date.
         """
         if self._restores == self._recorded or not self._may_wait:
             return None
-        if self._restores.backup_round != self._recorded.backup_round and self._others and self._others <= self._unreachable:
-            return Wait(Lag.UNHEARD, tuple(sorted(self._others)))
-        return None if self._is_new else self._hierarchy
+        if self._restores.backup_round != self._recorded.backup_round and (unreachable := self._others & self._unreachable):
+            return Wait(Lag.UNHEARD, tuple(sorted(unreachable)))
+        return self._hierarchy if self._has_tables else None
 
-    @property
-    def restores(self) -> Restores:
-        """The restores after which the next call need not wait."""
-        return self._recorded if self.after_restore else self._restores
+    def restores(self, *, covers_schema: bool) -> Restores:
+        """Return the restores after which the next call need not wait. --no-wait for some tables does not release the others."""
+        has_ended = not self.after_restore if self._may_wait else covers_schema
+        return self._restores if has_ended else self._recorded
 
     @cached_property
     def before_new_tables(self) -> Wait | None:

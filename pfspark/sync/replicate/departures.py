@@ -43,16 +43,17 @@ def forget_departed(request: SchemaRequest, shared: Shared, files: SiteFiles, fo
 def _depart(
     request: SchemaRequest, files: SiteFiles, name: str, health: Health, folder: TableFolder | None, result: CallResult
 ) -> None:
-    """Delete the records and the health of a table, which would keep its keys and batches in the lake.
+    """Delete a table's records, its health and its superseded folders, which would otherwise keep its keys and rows in the lake.
 
-    At a site that was taken off the table's list, they stay until another site has all its changes. If some were never sent, that
-    is a problem in `result`, and listing the site again sends them.
+    At a site that was removed from the table's `sites`, they stay until another site has all its changes. If some were never
+    sent, that is a problem in `result`, and adding the site again sends them. An excluded table does not wait, because no site
+    may receive its changes.
     """
     site, cause, fate = request.site, files.describe_objection(name), "It stays as it is"
     records = moves.records_of(site, health) if health.table else None
-    if folder and records and records.states and not files.is_withdrawn(name):
+    if folder and records and records.states and not files.is_excluded(name):
         table = moves.open_named(site, health.target)
-        if table and (_has_unsent_changes(table, records.states[0]) or _has_refused_posts(site, folder)):
+        if table and (_has_unsent_changes(table, records.states[0]) or _has_refused_batches(site, folder)):
             result.add_problem(name, _unsent_problem(request, name, cause))
             return
         if _keeps_replica(site, folder):
@@ -93,7 +94,7 @@ def _has_unsent_changes(table: TableView, state: State) -> bool:
     return not is_complete or any(each.changes_rows and not each.marker for each in later)
 
 
-def _has_refused_posts(site: Site, folder: TableFolder) -> bool:
+def _has_refused_batches(site: Site, folder: TableFolder) -> bool:
     """Return whether batches of this site were still waiting for a round when its replica was removed, and so were refused."""
     lookup, of_replica = site.current(), {"org": site.org, "store": site.name, "folder": folder.store.root}
     receipts = lookup.history("receipts", "reason", "round", **of_replica, type=Action.POST)

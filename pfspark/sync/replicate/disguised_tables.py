@@ -66,37 +66,43 @@ class Originals:
     """The tables that the file limits more than a new table, so that a copy of one must not be sent unasked.
 
     `sites` are those in service, `syncs` has the health of the schema's tables, and `listed` has the names in the schema.
+    `known_copies` has the original of each copy that an earlier call has found, whose columns may have changed since.
     """
 
     request: SchemaRequest
     sites: Collection[str]
     syncs: Collection[Health]
     listed: Collection[str]
+    known_copies: Mapping[str, str]
 
-    def of(self, table: TableView) -> str | None:
+    def of(self, new_name: str, table: TableView) -> str | None:
         """Return the name of the table of which a new one may be a copy, if any.
 
         It must have exactly the same columns. If the original has local columns, it may also have further ones.
         """
-        own = {*map(str.lower, table.schema.names)}
+        if (known := self.known_copies.get(new_name)) in self._limited:
+            return known
         for name, columns in self._columns.items():
-            spec = self.request.spec.of(name)
+            spec, own = self.request.spec.of(name), {*map(str.lower, table.column_names)}
             has_local_columns = spec.columns is not None and not columns <= {*spec.columns}
             if (has_local_columns and columns <= own) or (self._has_fewer_sites(name) and columns == own):
                 return name
         return None
 
     @cached_property
+    def _limited(self) -> set[str]:
+        return {name for name, each in self.request.spec.tables.items() if each.columns or self._has_fewer_sites(name)}
+
+    @cached_property
     def _columns(self) -> dict[str, set[str]]:
         """The lower-case names of each original's columns. Those of one that is gone come from its last pass."""
-        schema, spec, found = self.request.schema, self.request.spec, dict[str, set[str]]()
-        limited = {name for name, each in spec.tables.items() if each.columns or self._has_fewer_sites(name)}
+        schema, limited, found = self.request.schema, self._limited, dict[str, set[str]]()
         for each in self.syncs:
             if each.table and (name := schema.name_in(each.target).lower()) in limited:
                 for state in moves.records_of(self.request.site, each).states[:1]:
                     found[name] = {*map(str.lower, (*state.table.table_schema.names, *each.table.local_columns))}
         present = _readable_tables(self.request, {each.lower(): each for each in self.listed if each.lower() in limited})
-        return found | {name: {*map(str.lower, table.schema.names)} for name, table in present}
+        return found | {name: {*map(str.lower, table.column_names)} for name, table in present}
 
     def _has_fewer_sites(self, name: str) -> bool:
         """Return whether the file keeps a table from some site that gets the undeclared ones."""

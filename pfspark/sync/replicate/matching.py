@@ -57,7 +57,8 @@ def find_members(
     if wait := catch_up.after_restore:
         for name in folders:
             cause = f"it {wait.predicate}, because the lake was restored, and may have lost limits on what leaves this site"
-            result.add_problem(name, request.problem(name, cause, catch_up.remedy(wait, request.commands_for(name))))
+            remedy = f"Apply the organization's file again. {catch_up.remedy(wait, request.commands_for(name))}"
+            result.add_problem(name, request.problem(name, cause, remedy))
     local = _local_names(request, listed or (), result)
     if not catch_up.for_unknown_tables(has_tables=bool(local or folders)):  # otherwise any name may still arrive
         _warn_about_unknown_names(request, local, folders, exists=listed is not None)
@@ -68,7 +69,7 @@ def find_members(
     without_folder = [name for name, each in permissions.items() if each.options.sends or not each.is_writer]
     without_folder = _without_misspelled(request, without_folder, names, last, result)
     guarded_ids = former_names(request, last)
-    originals = Originals(request, all_folders.limits.keys(), shared.of_tables, listed or ())
+    originals = Originals(request, all_folders.limits.keys(), shared.of_tables, listed or (), last.copies if last else {})
     row_counts = pool.map(lambda name: _examine(request, local[name], guarded_ids, originals, result), without_folder)
     new = {name: rows for name, rows in zip(without_folder, row_counts, strict=True) if rows is not None}
     for name in [name for name in new if not permissions[name].is_writer]:
@@ -211,7 +212,8 @@ def _examine(
                     kind = "restricted" if request.permissions.limits.covers(former) else "excluded"
                     result.ignored[name] = f"It is the {kind} table {former}. To start it, name it with --table."
                     result.declined.append(name.lower())
-                elif not request.permissions.names_exactly(name.lower()) and (original := originals.of(table)):
+                elif not request.permissions.names_exactly(name.lower()) and (original := originals.of(name.lower(), table)):
+                    result.copies[name.lower()] = original
                     result.add_problem(name.lower(), _copy_problem(request, name, original))
                 else:
                     return table.count_rows() if request.options.dry_run else 0

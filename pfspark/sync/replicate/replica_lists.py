@@ -30,7 +30,7 @@ def find_unlisted(files: SiteFiles, names: Collection[str], folders: SchemaFolde
 
     def is_leaving(name: str) -> bool:
         folder = folders.by_table.get(name)
-        return folder is not None and folder.folder is not None and not files.is_withdrawn(name)
+        return folder is not None and folder.folder is not None and not files.is_excluded(name)
 
     return {name for name in names if files.site not in files.allowed(name) and not is_leaving(name)}
 
@@ -70,7 +70,7 @@ def shorten_lists(
     for name, each in folders.by_table.items():
         if request.spec.excludes(name):
             deleted[name] = [each.store.root, *each.superseded]
-        elif not files.is_withdrawn(name):
+        elif not files.is_excluded(name):
             is_used = not in_use.isdisjoint({each.store.root, each.store.root_path.lower()})
             if sites := _to_remove(files, name, each, is_used=is_used):
                 removed[name] = sites

@@ -38,7 +38,7 @@ class SiteFiles:
         """
         return site != self.site and not {self.site, site}.isdisjoint(self.objectors(name, site))
 
-    def is_withdrawn(self, name: str) -> bool:
+    def is_excluded(self, name: str) -> bool:
         """Return whether some file excludes a table, so that no lake may have it."""
         return any(each.spec.excludes(name) for each in self.limits.values())
 
@@ -51,4 +51,4 @@ class SiteFiles:
         """Return a clause that says why this site may not have a table."""
         objectors = self.objectors(name, self.site)
         file = "this site's file" if self.site in objectors else f"the file of site {' and '.join(objectors)}"
-        return f"{file} excludes it" if self.is_withdrawn(name) else f"{file} does not list site {self.site} for it"
+        return f"{file} excludes it" if self.is_excluded(name) else f"{file} does not list site {self.site} for it"

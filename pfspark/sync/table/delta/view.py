@@ -39,6 +39,11 @@ class TableView(UserTable):
     """The replicated columns of a table, as of its latest commit when it was opened."""
 
     @property
+    def column_names(self) -> list[str]:
+        """The names of its columns. Unlike `schema`, this accepts types that cannot be replicated."""
+        return self.projection.fields.names
+
+    @property
     def padded_columns(self) -> dict[str, str]:
         """The declared type of each column that has CHAR values. Changing that type changes how its values are read."""
         return self.projection.padded_columns
