@@ -57,6 +57,7 @@ def test_statements_have_the_same_outcome_at_the_copy(hosts):
     eu, us = hosts
     stamps = "at TIMESTAMP DEFAULT current_timestamp(), n INT DEFAULT 7"
     define(eu["t"], f"{TEXTS}, {stamps}", DEFAULTS, "pfspark.key = 'code'")
+    alter(eu["t"], "ADD CONSTRAINT known CHECK (name IS NULL OR name IN ('anna', 'bob'))")
     eu["t"].sql(f"INSERT INTO $t (code, short, name, place) VALUES {TEXT_ROWS}")
     copy_all(eu, us)
     assert [each == FAILS for each in assert_same_outcomes(eu["t"], us["t"], QUERIES)] == [False] * 6 + [True] * 2
@@ -179,3 +180,17 @@ def test_call_says_once_which_tables_lack_a_key_and_proposes_a_unique_column(hos
     eu.replicate(keys={"declared": False}), us.replicate(), eu.replicate()
     [warning] = (each for each in caplog.messages if "no key" in each)
     assert f"{eu.path}/a, {eu.path}/b have no key" in warning and "--key a=id" in warning
+
+
+@pytest.mark.exhaustive
+def test_longer_char_of_a_table_with_two_writers_stops_no_row(hosts):
+    eu, us = hosts
+    define(eu["t"], "id INT, code CHAR(2)", "pfspark.key = 'id'")
+    copy_all(eu, us)
+    us["t"].sql("INSERT INTO $t VALUES (1, 'us')"), us.replicate(), eu.replicate()
+    eu["t"].sql(
+        "CREATE OR REPLACE TABLE $t (id INT, code CHAR(6)) USING delta TBLPROPERTIES (pfspark.key = 'id')",
+        "INSERT INTO $t VALUES (1, 'longer')",
+    )
+    eu.replicate(), us.replicate()
+    assert us["t"].values("code") == {1: "longer"} and "it lacks the type CHAR(6) of code" in us.problems["t"]

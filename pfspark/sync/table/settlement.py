@@ -78,7 +78,12 @@ def _require_one_loser(conflicts: Conflicts, selected: Relation) -> None:
 
 
 def _manifest(conflicts: Conflicts, versions: int) -> Manifest:
-    """Describe the change set of a settlement. It reuses the writer of this store's last settlement, so that writers stay few."""
+    """Describe the change set of a settlement. It reuses the writer of this store's last settlement, so that writers stay few.
+
+    No table has sent it, so it has a made-up `commit`, and in place of a table's ID a `source` that all settlements of this
+    replica share. The user has chosen its deletions, so they are `approved`, and no site holds them. They are not halves of
+    updates, which matters only without a key.
+    """
     listing, micros = conflicts.listing, time.time_ns() // 1000
     key, source = listing.key or (), digest("settlement", listing.folder.store, listing.folder.incarnation)
     last = _last_settlement(listing, source)

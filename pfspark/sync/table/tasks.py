@@ -135,7 +135,7 @@ def stop_write(plan: Plan, review: Review, supervisor: Supervisor) -> Next:
     """
     observed, holds, log = plan.observed, supervisor.holds, supervisor.log
     if review.entries is not None:
-        listed = review.write.among(holds)
+        listed = review.write.select_holds(holds)
         listed.replace(review.entries, basis=basis_of(observed), subject=review.subject, effects=review.write.value)
     if review.hold:
         log.report(review.hold)

@@ -103,7 +103,8 @@ def _violation(table: TableView, alteration: Alteration, omission: Omission, pla
     """Return how the table's rows violate the constraint that could not be added, or None if the failure has another cause."""
     required = constraints.of_layout(alteration.wanted), constraints.of_required_columns(alteration.wanted)
     refused = [each for kind in required for each in kind if each.part == omission.part]
-    return next(iter(constraints.violations(refused, table.rows(), table.schema, plan.columns.key)), None)
+    rows = constraints.with_collations(table.rows(), table.schema, alteration.current)
+    return next(iter(constraints.violations(refused, rows, table.schema, plan.columns.key)), None)
 
 
 def _notice(omission: Omission, violation: Violation | None, plan: Plan) -> Notice:

@@ -39,7 +39,7 @@ def layout_for_copy(plan: Plan, source: Layout) -> tuple[Layout, list[str]]:
         return layout, omitted
     reader = open_batches(plan.observed.listing, plan.incoming, plan.columns.schema)
     versions = Relation(lambda _spark: reader.with_values().where("hash IS NOT NULL"), estimated_rows=reader.count)
-    unfit = _unfit_parts(plan, candidates, plan.observed.lookup.evaluator.sized_dataframe(versions))
+    unfit = _unfit_parts(plan, candidates, layout, plan.observed.lookup.evaluator.sized_dataframe(versions))
     return layout.without([each.constraint.part for each in unfit]), [*omitted, *map(describe_unfit, unfit)]
 
 
@@ -54,7 +54,7 @@ def fit_replacement(plan: Plan, decisions: Decisions, composed: PackedRows | Non
     kept = [each for each in constraints.of_layout(wanted) if each in constraints.of_layout(current)]
     removable = [each for each in kept if each in of_source or (plan.observed.options.refill and each.removal is None)]
     removable += constraints.of_lengths(plan.observed.listing.layout or Layout(), plan.columns.schema)
-    unfit = _unfit_parts(plan, removable, _new_rows(readable_decisions(decisions), composed)) if removable else []
+    unfit = _unfit_parts(plan, removable, wanted, _new_rows(readable_decisions(decisions), composed)) if removable else []
     wanted = wanted.without([each.constraint.part for each in unfit])
     omitted = [*replacement.omitted, *map(describe_unfit, unfit)]
     keeps_shape = table.has_shape(current, wanted, plan.columns.schema)
@@ -73,7 +73,8 @@ def find_unfit_constraints(plan: Plan, decisions: Decisions, composed: PackedRow
     table = plan.observed.table
     if not (table and decisions.totals.written and (required := [*constraints.of_table(table)])):
         return []
-    found = constraints.violations(required, _new_rows(decisions, composed), plan.columns.schema, plan.columns.key)
+    rows = constraints.with_collations(_new_rows(decisions, composed), plan.columns.schema, layouts.read_texts(table))
+    found = constraints.violations(required, rows, plan.columns.schema, plan.columns.key)
     for each in found:
         if not (each.session_cause and _is_inherited(plan, table, each.constraint)):
             raise constraints.refusal(table.name, each)
@@ -100,7 +101,8 @@ def _new_rows(decisions: Decisions, composed: PackedRows | None) -> DataFrame:
     return rows_to_write(decisions, composed).where("NOT is_removal")
 
 
-def _unfit_parts(plan: Plan, candidates: Iterable[Constraint], rows: DataFrame) -> list[Violation]:
+def _unfit_parts(plan: Plan, candidates: Iterable[Constraint], layout: Layout, rows: DataFrame) -> list[Violation]:
     """Return the violations of the `candidates` by these `rows` that concern a length, or may be due to this session."""
-    found = constraints.violations([*candidates], rows, plan.columns.schema, plan.columns.key)
+    schema = plan.columns.schema
+    found = constraints.violations([*candidates], constraints.with_collations(rows, schema, layout), schema, plan.columns.key)
     return [each for each in found if each.session_cause or not each.constraint.has_expression]

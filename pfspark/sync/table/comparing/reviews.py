@@ -34,10 +34,10 @@ class Write(Enum):
         """The `direction` under which this write appears in the list of held changes."""
         return str(Wait.WRITE) if self is Write.REPLACEMENT else MERGE
 
-    def among(self, holds: Holds) -> Holds:
+    def select_holds(self, holds: Holds) -> Holds:
         """Return the `holds` that a review of this write reads and updates.
 
-        A replacement concerns all of them. The other writes concern only the direction `MERGE`, so held deletions stay held.
+        A replacement concerns all of them. The other writes have a hold of their own, so their review releases no held deletion.
         """
         return holds if self is Write.REPLACEMENT else holds.of_merging()
 
@@ -74,7 +74,7 @@ def standing_review(plan: Plan, holds: Holds) -> Review | None:
     """
     if (write := write_to_review(plan)) is None or holds.request:
         return None
-    held = write.among(holds).current.get(write.direction)
+    held = write.select_holds(holds).current.get(write.direction)
     if held is None or held.basis != basis_of(plan.observed):
         return None
     return Review(write, _notice(plan.observed, write, held.subject, held.count))
@@ -86,7 +86,7 @@ def review(observed: Observation, write: Write, entries: Relation, subject: str,
     `entries` are the changes that need an approval, and `subject` is a phrase that describes them. The write goes ahead if there
     are none, or all are approved. A rejection that this pass cannot carry out leaves it held.
     """
-    verdict = verdicts.on_all(observed.lookup.evaluator, entries, write.among(holds))
+    verdict = verdicts.on_all(observed.lookup.evaluator, entries, write.select_holds(holds))
     if entries.is_empty or verdict is Command.APPROVE:
         return None
     if verdict is Command.REJECT and _can_reject(observed, write, holds):

@@ -10,6 +10,7 @@ from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
 from pyspark.sql import DataFrame, SparkSession
+from pyspark.sql import functions as F
 from pyspark.sql import types as T
 
 from pfspark.errors import RefusedError
@@ -106,6 +107,14 @@ def of_required_columns(layout: Layout) -> Iterator[Constraint]:
         yield Constraint(f"the constraint {name} NOT NULL", f"{column(name)} IS NOT NULL", part=f"is_required {name}")
 
 
+def with_collations(rows: DataFrame, schema: T.StructType, layout: Layout) -> DataFrame:
+    """Return the values of some rows as a table with this layout compares them, which its constraints rely on."""
+    values = zip(columns.value_names(schema), schema, strict=True)
+    return rows.select(
+        *(text_types.collated(F.col(name), each.dataType, layout.texts_of(each.name)).alias(name) for name, each in values)
+    )
+
+
 def violations(constraints: Sequence[Constraint], rows: DataFrame, schema: T.StructType, key: Sequence[str]) -> list[Violation]:
     """Return a `Violation` for each constraint that some of the rows violate, evaluated in the session of these rows.
 
@@ -170,10 +179,12 @@ def find_refusal(table: UserTable, rows: DataFrame, schema: T.StructType, key: S
 
     Delta also checks the table's own rows that a statement changes or copies. This reads the table's log.
     """
-    constraints = [*dict.fromkeys((*of_table(table), *of_layout(read_layout(table))))]
-    if found := violations(constraints, rows, schema, key):
+    layout = read_layout(table)
+    constraints = [*dict.fromkeys((*of_table(table), *of_layout(layout)))]
+    if found := violations(constraints, with_collations(rows, schema, layout), schema, key):
         return refusal(table.name, found[0])
-    if found := violations([each for each in constraints if each.part], table.rows(), table.schema, key):
+    own_rows = with_collations(table.rows(), table.schema, layout)
+    if found := violations([each for each in constraints if each.part], own_rows, table.schema, key):
         return refusal(table.name, found[0], is_own_row=True)
     return None
 

@@ -65,8 +65,8 @@ class TypeChange(NamedTuple):
 
     @property
     def is_possible(self) -> bool:
-        """Whether ALTER TABLE can make it."""
-        return text_types.is_widening(self.present, self.wanted)
+        """Whether ALTER TABLE can make it. For a nested field, Delta accepts the statement but keeps the length."""
+        return len(self.path) == 1 and text_types.is_widening(self.present, self.wanted)
 
 
 class Omission(NamedTuple):
@@ -175,8 +175,10 @@ def removals(table: UserTable, current: Layout, wanted: Layout) -> Iterator[Layo
         if here.default and not there.default:
             clause = f"{altering} DROP DEFAULT"
             yield LayoutChange(f"default {field.name.lower()}", f"the removal of the default of {field.name}", [clause])
-    for each in (each for each in type_changes(table.schema, current, wanted) if each.is_possible):
-        yield LayoutChange(each.part, each.subject, [f"ALTER COLUMN {column(*each.path)} TYPE {each.wanted}"])
+    for each in type_changes(table.schema, current, wanted):
+        nearest = each if each.is_possible else each._replace(wanted=text_types.PLAIN)  # the present length could refuse rows
+        if nearest.is_possible:
+            yield LayoutChange(each.part, nearest.subject, [f"ALTER COLUMN {column(*each.path)} TYPE {nearest.wanted}"])
 
 
 def _additions(table: UserTable, current: Layout, wanted: Layout) -> Iterator[LayoutChange]:
@@ -230,7 +232,7 @@ def _impossible(table: UserTable, current: Layout, wanted: Layout) -> Iterator[s
         if each.generated and not current.of_column(name).generated:
             yield f"the expression of the generated column {name} (Delta sets one only when it creates a table)"
     for change in (each for each in type_changes(table.schema, current, wanted) if not each.is_possible):
-        yield f"{change.subject} (this Spark refuses it)"
+        yield f"{change.subject} (no ALTER statement can set it)"
 
 
 def make_changes(table: UserTable, changes: Sequence[LayoutChange]) -> list[Omission]:

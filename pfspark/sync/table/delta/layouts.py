@@ -195,6 +195,11 @@ def read_layout(table: UserTable) -> Layout:
     return layout if table.name.columns is None else restricted(layout, table.schema, detail.local_columns)
 
 
+def read_texts(table: UserTable) -> Layout:
+    """Return only the text types of a table's layout, which takes no read of its log."""
+    return Layout(columns={each.name.lower(): ColumnLayout(texts=text_types.of_field(each)) for each in table.projection.fields})
+
+
 def _column_layout(table: UserTable, field: StructField, logged: Mapping[str, Any]) -> ColumnLayout:
     return ColumnLayout(
         comment=field.metadata.get("comment") or None,  # a statement removes a comment by making it empty

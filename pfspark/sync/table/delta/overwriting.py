@@ -71,7 +71,8 @@ def overwrite(table: UserTable, writes: Writes, *, current: Layout, wanted: Layo
             rows = rows.toDF(*writes.schema.names, *(each.name for each in local.values()))
             rows.writeTo(table.name.sql).options(**options).overwrite(F.lit(True))
         elif keeps_schema:
-            writer = _with_layout(table, rows, writes.schema, wanted, local).writeTo(table.name.sql)
+            of_new_columns = wanted.without([f"texts {each.lower()}" for each in table.schema.names])
+            writer = _with_layout(table, rows, writes.schema, of_new_columns, local).writeTo(table.name.sql)
             writer.options(**options, mergeSchema="true").overwrite(F.lit(True))
         else:
             _overwrite_schema(table, _with_layout(table, rows, writes.schema, wanted, local), wanted, options)
@@ -99,8 +100,12 @@ def _failing_unless(table: UserTable, expected: Checksum, message: str) -> DataF
 
 
 def _keeps_fixed_parts(present: StructType, current: Layout, wanted: Layout) -> bool:
-    """Return whether all stays that no ALTER statement can change: the partitioning, generated columns and most text types."""
-    keeps_types = all(each.is_possible for each in type_changes(present, current, wanted))
+    """Return whether all stays that no ALTER statement can change: the partitioning, generated columns and most text types.
+
+    A table with generated columns does without new text types, because a new schema would make those columns plain.
+    """
+    has_expressions = any(each.generated for each in current.columns.values())
+    keeps_types = has_expressions or all(each.is_possible for each in type_changes(present, current, wanted))
     keeps_expressions = all(each.generated in (None, wanted.of_column(name).generated) for name, each in current.columns.items())
     return keeps_types and keeps_expressions and current.partition_columns == wanted.partition_columns
 
@@ -140,11 +145,9 @@ def _declared_column(name: str, schema: StructType, layout: Layout) -> Column:
     if name not in schema.names:
         return F.lit(None).alias(name, metadata=metadata)
     value, kind = F.col(columns.value_names(schema)[schema.names.index(name)]), schema[name].dataType
-    if collations := text_types.collations(types):
-        value = value.cast(text_types.sql_type(kind, collations))
     if text_types.lengths(types):  # a DataFrame has lengths only in its metadata
         metadata[columns.LENGTH_METADATA] = text_types.sql_type(kind, types)
-    return value.alias(name, metadata=metadata)
+    return text_types.collated(value, kind, types).alias(name, metadata=metadata)
 
 
 def _overwrite_schema(table: UserTable, rows: DataFrame, layout: Layout, options: Mapping[str, str]) -> None:

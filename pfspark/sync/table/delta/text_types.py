@@ -9,6 +9,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator, Mapping
 
+from pyspark.sql import Column
 from pyspark.sql import types as T
 
 from pfspark.storage.delta.quoting import column
@@ -58,9 +59,10 @@ def lengths(types: TextTypes) -> dict[str, str]:
     return {key: sql for key, sql in types.items() if _LIMITED.fullmatch(sql)}
 
 
-def collations(types: TextTypes) -> dict[str, str]:
-    """Return only the collated types."""
-    return {key: sql for key, sql in types.items() if _COLLATED.fullmatch(sql)}
+def collated(value: Column, kind: T.DataType, types: TextTypes) -> Column:
+    """Return a value of a portable type with the collations among some text types."""
+    collations = {key: sql for key, sql in types.items() if _COLLATED.fullmatch(sql)}
+    return value.cast(sql_type(kind, collations)) if collations else value
 
 
 def is_widening(present: str, wanted: str) -> bool:
