@@ -5,10 +5,13 @@ import json
 import pytest
 
 from tests.support.schemas import assert_equal_without_problems
-from tests.support.table_sync import FEED, forget_logs
+from tests.support.table_sync import forget_logs
 from tests.tables.test_rebuilds import KEYED, copy_all, numbered
 
 pytestmark = pytest.mark.data_loss
+
+GENERATED = r"\"metadata\":{\"delta.generationExpression\":\"string(id)\"}}]"
+"""The end of a logged schema whose last column is generated."""
 
 
 def log_file(table, name):
@@ -50,17 +53,17 @@ def test_deletions_without_a_logged_predicate_are_no_rival_overwrites(hosts):
 @pytest.mark.exhaustive
 def test_outdated_compacted_log_supplies_no_schema(hosts):
     eu, us = hosts
-    eu["t"].create(numbered(0, 2), FEED | {"delta.checkpointInterval": "1"})
-    first = log_file(eu["t"], f"{0:020}.json").read_text()
     eu["t"].sql(
-        "CREATE OR REPLACE TABLE $t (id INT, twice INT GENERATED ALWAYS AS (id * 2)) USING delta "
-        "TBLPROPERTIES (delta.checkpointInterval = 1)",
-        "INSERT INTO $t (id) VALUES (1)",
+        "CREATE TABLE $t (id INT, v STRING) USING delta TBLPROPERTIES (delta.checkpointInterval = 1)",
+        "ALTER TABLE $t ALTER COLUMN v COMMENT 'old'",
+        "INSERT INTO $t VALUES (1, 'a')",
     )
+    outdated = log_file(eu["t"], f"{0:020}.json").read_text().replace(r"\"metadata\":{}}]", GENERATED)
     for each in (*(f"{version:020}.json" for version in (0, 1)), f"{2:020}.crc"):
         log_file(eu["t"], each).unlink()
-    log_file(eu["t"], f"{0:020}.{0:020}.compacted.json").write_text(first)
+    assert "generationExpression" in outdated
+    log_file(eu["t"], f"{0:020}.{0:020}.compacted.json").write_text(outdated)
     forget_logs(eu["t"].spark)
     copy_all(eu, us)
-    us["t"].sql("INSERT INTO $t (id) VALUES (2)")
-    assert us["t"].values("twice") == {1: 2, 2: 4}
+    us["t"].sql("INSERT INTO $t VALUES (2, 'b')")
+    assert us["t"].values() == {1: "a", 2: "b"}

@@ -220,10 +220,22 @@ def test_restored_lake_gets_its_later_declaration_back(hosts):
     assert not (has_secret(eu) or has_secret(us))
 
 
+@pytest.mark.integration
 @pytest.mark.data_loss
-@pytest.mark.parametrize(
-    "source", [pytest.param("backup", marks=pytest.mark.integration), pytest.param("snapshot", marks=pytest.mark.exhaustive)]
-)
+def test_restored_backup_sends_nothing_during_an_outage(hosts, tmp_path):
+    eu, us = hosts
+    eu["t"].create(ROWS), eu.replicate(), eu.lake.backup(tmp_path / "backup", verify=False)
+    eu.declare(exclude=["salaries"]), eu["salaries"].create(SECRETS), eu["t"].sql(f"INSERT INTO $t {SECRETS}")
+    eu.sites.roll_back("eu", tmp_path / "backup")
+    with eu.sites.unreachable(us.host):
+        assert eu.replicate() == {} and "the lake was restored" in eu.problems["t"] and "salaries" in eu.problems
+        assert not has_secret(eu) and eu.replicate(tables="t", wait=False) == {"t": {"rows_sent": 1}}
+        assert eu.replicate() == {} and "salaries" in eu.problems
+
+
+@pytest.mark.exhaustive
+@pytest.mark.data_loss
+@pytest.mark.parametrize("source", ["backup", "snapshot"])
 def test_restored_lake_sends_nothing_that_a_later_file_keeps_local(hosts, tmp_path, source):
     eu, us = hosts
     eu["t"].create("SELECT 1 AS id, 'old' AS v, 0 AS n, 'public' AS salary")
@@ -236,14 +248,13 @@ def test_restored_lake_sends_nothing_that_a_later_file_keeps_local(hosts, tmp_pa
     eu["t"].sql("UPDATE $t SET v = 'new', salary = 'secret-salary'"), eu["salaries"].create(SECRETS)
     if source == "backup":
         eu.sites.roll_back("eu", tmp_path / "backup")
-        with eu.sites.unreachable("us"):
-            assert eu.replicate() == {} and "the lake was restored" in eu.problems["t"] and "salaries" in eu.problems
     else:
         snapshot.restore_lake()
     eu.replicate(exclude="tmp_*")  # its limits now differ from those of the backup
     settle(eu, us)
-    assert us.contents() == {"t": [(1, "new")]} and (eu.problems, us.problems) == ({}, {})
     assert not (has_secret(eu) or has_secret(us))
+    us.decide(t="approve"), us.replicate()  # the lake has also lost the rebuild for the new list, and has made another
+    assert us.contents() == {"t": [(1, "new")]} and (eu.problems, us.problems) == ({}, {})
     eu["t"].sql("UPDATE $t SET v = 'during an outage'")
     with eu.sites.unreachable("us"):
         assert eu.replicate() == {"t": {"rows_sent": 1}}

@@ -7,7 +7,7 @@ from pfspark.sync.table.delta import layouts
 from pfspark.sync.table.delta.layouts import ColumnLayout
 from pfspark.sync.table.rows import columns
 from tests.support.schemas import assert_equal_without_problems
-from tests.support.table_sync import forget_logs
+from tests.support.table_sync import forget_logs, session_setting
 from tests.tables.test_alter import alter, of_columns
 from tests.tables.test_rebuilds import KEYED, copy_all, numbered
 
@@ -15,7 +15,8 @@ pytestmark = pytest.mark.data_loss
 
 DEFAULTS = "delta.feature.allowColumnDefaults = 'supported'"
 FAILS = "fails"
-TEXTS = "code CHAR(4), short VARCHAR(3), name STRING COLLATE UTF8_LCASE, place STRUCT<zip: CHAR(5), tags: ARRAY<VARCHAR(2)>>"
+TEXTS = "code CHAR(4), short VARCHAR(3), name STRING, place STRUCT<zip: CHAR(5), tags: ARRAY<VARCHAR(2)>>"
+COLLATED = TEXTS.replace("name STRING", "name STRING COLLATE UTF8_LCASE")
 TEXT_ROWS = "('AB', 'a', 'anna', ('1', array('x'))), ('CD', 'b', 'ANNA', NULL), ('EF', NULL, 'Bob', NULL)"
 QUERIES = (
     "SELECT short FROM $t WHERE code = 'AB'",
@@ -48,24 +49,41 @@ def define(table, definitions, *properties):
     table.sql(f"CREATE TABLE $t ({definitions}) USING delta TBLPROPERTIES ({listed})")
 
 
+def storing_collations(spark):
+    return session_setting(spark, "spark.databricks.delta.schema.typeCheck.enabled", "false")
+
+
 def types(table):
     return {each.name: columns.declared_type(each) for each in table.spark.table(table.name).schema}
 
 
 @pytest.mark.integration
-def test_statements_have_the_same_outcome_at_the_copy(hosts):
+def test_statements_have_the_same_outcome_at_the_copy(spark, hosts):
     eu, us = hosts
     stamps = "at TIMESTAMP DEFAULT current_timestamp(), n INT DEFAULT 7"
-    define(eu["t"], f"{TEXTS}, {stamps}", DEFAULTS, "pfspark.key = 'code'")
-    alter(eu["t"], "ADD CONSTRAINT known CHECK (name IS NULL OR name IN ('anna', 'bob'))")
-    eu["t"].sql(f"INSERT INTO $t (code, short, name, place) VALUES {TEXT_ROWS}")
-    copy_all(eu, us)
-    assert [each == FAILS for each in assert_same_outcomes(eu["t"], us["t"], QUERIES)] == [False] * 6 + [True] * 2
-    upsert = "MERGE INTO $t AS t USING (SELECT 'AB' AS code, 'new' AS short) AS s ON t.code = rpad(s.code, 4)"
-    us["t"].sql(f"{upsert} WHEN MATCHED THEN UPDATE SET short = s.short", "INSERT INTO $t (code) VALUES ('IJ')")
-    us.replicate(), eu.replicate()
-    assert eu["t"].rows() == us["t"].rows() and (eu.problems, us.problems) == ({}, {})
-    assert outcome(eu["t"], "SELECT count(at), sum(n), max(short) FROM $t") == [(4, 28, "new")]
+    with storing_collations(spark):
+        define(eu["t"], f"{COLLATED}, {stamps}", DEFAULTS, "pfspark.key = 'code'")
+        alter(eu["t"], "ADD CONSTRAINT known CHECK (name IS NULL OR name IN ('anna', 'bob'))")
+        eu["t"].sql(f"INSERT INTO $t (code, short, name, place) VALUES {TEXT_ROWS}")
+        copy_all(eu, us)
+        assert [each == FAILS for each in assert_same_outcomes(eu["t"], us["t"], QUERIES)] == [False] * 6 + [True] * 2
+        upsert = "MERGE INTO $t AS t USING (SELECT 'AB' AS code, 'new' AS short) AS s ON t.code = rpad(s.code, 4)"
+        us["t"].sql(f"{upsert} WHEN MATCHED THEN UPDATE SET short = s.short", "INSERT INTO $t (code) VALUES ('IJ')")
+        us.replicate(), eu.replicate()
+        assert eu["t"].rows() == us["t"].rows() and (eu.problems, us.problems) == ({}, {})
+        assert outcome(eu["t"], "SELECT count(at), sum(n), max(short) FROM $t") == [(4, 28, "new")]
+
+
+@pytest.mark.exhaustive
+def test_copy_that_cannot_have_a_collation_says_so_and_gets_the_rest(spark, hosts, caplog):
+    eu, us = hosts
+    with storing_collations(spark):
+        define(eu["t"], COLLATED, "pfspark.key = 'code'"), eu["t"].sql(f"INSERT INTO $t VALUES {TEXT_ROWS}")
+    eu.replicate(), us.replicate()
+    assert "the type STRING COLLATE UTF8_LCASE of name" in us.problems["t"]
+    us.replicate(tables="t", refill=True)
+    assert "without its collations" in caplog.text and types(us["t"]) == types(eu["t"]) | {"name": "string"}
+    assert_equal_without_problems(us, eu)
 
 
 @pytest.mark.exhaustive
@@ -74,7 +92,7 @@ def test_insertion_that_omits_an_identity_column_fails_at_the_copy(hosts):
     define(eu["t"], "id BIGINT GENERATED ALWAYS AS IDENTITY, v STRING")
     eu["t"].sql("INSERT INTO $t (v) VALUES ('a')")
     copy_all(eu, us)
-    with pytest.raises(Exception, match="NOT_NULL_CONSTRAINT_VIOLATED"):
+    with pytest.raises(Exception, match="Column id is not specified"):
         us["t"].sql("INSERT INTO $t (v) VALUES ('b')")
 
 
@@ -188,9 +206,7 @@ def test_longer_char_of_a_table_with_two_writers_stops_no_row(hosts):
     define(eu["t"], "id INT, code CHAR(2)", "pfspark.key = 'id'")
     copy_all(eu, us)
     us["t"].sql("INSERT INTO $t VALUES (1, 'us')"), us.replicate(), eu.replicate()
-    eu["t"].sql(
-        "CREATE OR REPLACE TABLE $t (id INT, code CHAR(6)) USING delta TBLPROPERTIES (pfspark.key = 'id')",
-        "INSERT INTO $t VALUES (1, 'longer')",
-    )
+    rows = eu["t"].spark.sql("SELECT 1 AS id, 'longer' AS code").withMetadata("code", {columns.LENGTH_METADATA: "char(6)"})
+    rows.write.format("delta").mode("overwrite").option("overwriteSchema", "true").save(str(eu["t"].path))
     eu.replicate(), us.replicate()
     assert us["t"].values("code") == {1: "longer"} and "it lacks the type CHAR(6) of code" in us.problems["t"]

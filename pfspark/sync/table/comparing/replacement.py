@@ -92,6 +92,8 @@ def plan_replacement(observed: Observation, decisions: Decisions) -> Replacement
     wanted = _interrupted_layout(observed) or layouts.merged(current, _inherited(observed, table, current), source, schema)
     if leaving:
         wanted = layouts.restricted(wanted, schema, leaving)
+    if not table.has_collations and (binary := wanted.without_collations()) != wanted:
+        wanted, omitted = binary, [*omitted, "its collations (the table lacks the feature for them)"]
     # A refill also repairs what the hashes cannot show.
     is_equal = observed.action is Action.REPLACE and comparison is not None and comparison.is_equal
     keeps_rows = is_equal and table.has_shape(current, wanted, schema)

@@ -54,17 +54,14 @@ def _from_richest_to_plainest(layout: Layout) -> list[Layout]:
     """
     # `parts` has each setting under a key such as `property NAME`, `is_required COLUMN` or `arrangement` (the partitioning or
     # clustering). The `fixed` ones are those that only CREATE TABLE can set.
-    parts = layout.parts()
-    without_uniform = {key: value for key, value in parts.items() if not key.lower().startswith(f"property {_UNIFORM}")}
+    richest = layout.without([key for key in layout.parts() if key.lower().startswith(f"property {_UNIFORM}")])
+    parts = layout.without_collations().parts()
     fixed = {key: value for key, value in parts.items() if key.startswith(("is_required ", "generated ", "texts "))}
     if layout.partition_columns:
         fixed["arrangement"] = parts["arrangement"]
     not_generated = layout.with_parts({key: value for key, value in fixed.items() if not key.startswith("generated ")})
     without_void = not_generated.model_copy(update={"void_columns": {}})
-    with_plain_strings = without_void.without([key for key in parts if key.startswith("texts ")])
-    return [
-        layout.with_parts(without_uniform), layout.with_parts(fixed), not_generated, without_void, with_plain_strings, Layout(),
-    ]  # fmt: skip
+    return [richest, richest.without_collations(), layout.with_parts(fixed), not_generated, without_void, Layout()]
 
 
 def _statement(name: TableName, schema: StructType, layout: Layout, creator: str) -> str:

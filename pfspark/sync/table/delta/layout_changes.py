@@ -232,7 +232,7 @@ def _impossible(table: UserTable, current: Layout, wanted: Layout) -> Iterator[s
         if each.generated and not current.of_column(name).generated:
             yield f"the expression of the generated column {name} (Delta sets one only when it creates a table)"
     for change in (each for each in type_changes(table.schema, current, wanted) if not each.is_possible):
-        yield f"{change.subject} (no ALTER statement can set it)"
+        yield f"{change.subject} (Delta has not accepted it)"
 
 
 def make_changes(table: UserTable, changes: Sequence[LayoutChange]) -> list[Omission]:

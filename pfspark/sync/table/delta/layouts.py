@@ -122,6 +122,12 @@ class Layout(BaseModel, frozen=True):
         # Earlier releases hash a constraint's exact text, without making its spaces uniform.
         return {part for part, value in self.digests().items() if digests.get(part) not in (value, _digest(parts[part]))}
 
+    def without_collations(self) -> Layout:
+        """Return the layout with binary strings. Open-source Delta stores no others."""
+        return self.with_parts(
+            {part: text_types.lengths(value) if part.startswith("texts ") else value for part, value in self.parts().items()}
+        )
+
     def followed(self) -> Layout:
         """Return only the parts that a copy keeps in step with its source: comments, constraints, defaults and text types."""
         return self.without([part for part in self.parts() if not is_followed(part)])
@@ -151,7 +157,7 @@ class Layout(BaseModel, frozen=True):
             clusters_automatically=is_automatic,
             comment=parts.get("comment"),
             properties=properties,
-            columns={name: ColumnLayout(**each) for name, each in of_columns.items()},
+            columns={name: layout for name, each in of_columns.items() if (layout := ColumnLayout(**each)) != ColumnLayout()},
             void_columns=self.void_columns,
             unknown=self.unknown,
         )

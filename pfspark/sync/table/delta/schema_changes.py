@@ -77,11 +77,10 @@ def statements_for(table: UserTable, changes: Iterable[Difference], source: Layo
 
     A new column gets the lengths that it has at the `source`, and its collations if the table has the feature for them.
     """
-    has_collations = any(each.startswith("collations") for each in table.detail.features)
+    layout = source if table.has_collations else source.without_collations()
 
     def declared(change: Difference) -> str:
-        types = source.texts_of(change.path[0])
-        return text_types.sql_type(change.data_type, types if has_collations else text_types.lengths(types), change.path[1:])
+        return text_types.sql_type(change.data_type, layout.texts_of(change.path[0]), change.path[1:])
 
     void = {(each.name.lower(),) for each in table.projection.fields if isinstance(each.dataType, T.NullType)}
     changes = (each._replace(is_added=False) if tuple(map(str.lower, each.path)) in void else each for each in changes)

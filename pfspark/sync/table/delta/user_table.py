@@ -141,6 +141,11 @@ class UserTable:
         return self.detail.properties.get(COLUMN_MAPPING, "none").lower() != "none"
 
     @property
+    def has_collations(self) -> bool:
+        """Whether it has the table feature for collated strings."""
+        return any(each.startswith("collations") for each in self.detail.features)
+
+    @property
     def has_time_partitions(self) -> bool:
         """Whether a partition column is a TIMESTAMP, whose stored values may lack a time zone."""
         fields = (columns.field_named(self.projection.all_fields, name) for name in self.detail.partition_columns)
