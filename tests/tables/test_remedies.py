@@ -172,7 +172,7 @@ def test_tables_that_get_no_pass(hosts, mend, paste, caplog, tmp_path):
     mend(eu, "twice", "letter case")
     assert "tmp_secret" not in eu.status()
     eu.drop("tmp_secret")
-    paste(next(each for each in warnings(caplog) if f"{eu.path}/new has no key" in each))
+    paste(next(each for each in warnings(caplog) if f"{eu.path}/new" in each and "no key" in each))
     eu["unverified"].create(letters("a")), eu.replicate(tables="unverified", verify=True)
     early = eu.problems["unverified"]
     eu.replicate(tables="unverified")

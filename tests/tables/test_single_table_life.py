@@ -69,6 +69,7 @@ def test_rebuilt_copy_does_not_replace_a_table_of_its_own_store(copies):
 @pytest.mark.exhaustive
 def test_default_calls_keep_adding_the_loads_of_two_sites(copies):
     a, b, c = copies[0].in_new_folder("loads", "ABC")
+    a.lake.run(flush=True)
     for night, verb in enumerate(("CREATE", "CREATE OR REPLACE", "CREATE OR REPLACE")):
         for site in a, b:
             site.create(f"SELECT '{site.store}' AS site, {night} AS night", verb=verb)

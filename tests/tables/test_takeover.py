@@ -1,8 +1,8 @@
 """A statement has the same result at a copy as at its source, or fails. Following the source never makes a copy worse."""
 
 import pytest
-from pyspark.errors import PySparkException
 
+from pfspark.storage.failures import SPARK_ERRORS
 from pfspark.sync.table.delta import layouts
 from pfspark.sync.table.delta.layouts import ColumnLayout
 from pfspark.sync.table.rows import columns
@@ -33,7 +33,7 @@ QUERIES = (
 def outcome(table, statement):
     try:
         return table.spark.sql(statement.replace("$t", table.name)).collect()
-    except PySparkException:
+    except SPARK_ERRORS:
         return FAILS
 
 

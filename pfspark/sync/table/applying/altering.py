@@ -89,7 +89,7 @@ def _type_notices(table: TableView, alteration: Alteration, plan: Plan) -> Itera
     new = (each for each in changes if digests.get(each.part) != alteration.inherited.get(each.part))
     if subjects := [each.subject for each in new if not each.is_possible]:
         cause = f"it lacks {' and '.join(subjects)}, so a statement can have another result here than at its source"
-        remedy = "A collation needs a new table, and a Spark that stores it. To get any other type"
+        remedy = "A collation needs a new table, and a Spark that supports it. To get any other type"
         yield Notice(cause, f"{remedy}, {plan.observed.request.commands.repeat('--refill')}")
 
 

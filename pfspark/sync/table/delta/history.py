@@ -166,8 +166,12 @@ class LoggedCommit(NamedTuple):
 
     @property
     def may_change_layout(self) -> bool:
-        """Whether the commit may have changed the table's definition: it is not OPTIMIZE, VACUUM or a plain write of rows."""
-        return not (self.keeps_metadata or self.operation in _ONLY_WRITE_ROWS)
+        """Whether the commit may have changed the table's definition: it is not OPTIMIZE, VACUUM or a plain write of rows.
+
+        A write with `overwriteSchema` is logged like any other overwrite of the whole table.
+        """
+        is_overwrite = self.parameters.get("mode") == "Overwrite" and not (self.is_partial or self.marker)
+        return is_overwrite or not (self.keeps_metadata or self.operation in _ONLY_WRITE_ROWS)
 
     @property
     def bypasses_feed(self) -> bool:
