@@ -268,7 +268,7 @@ def test_copy_of_a_table_with_fewer_sites_is_not_sent_unasked(hosts):
     eu.declare(tables={"salaries": {"sites": ["eu"]}})
     assert eu.replicate().keys() == {"salaries"} and "may be a copy of salaries" in eu.problems["backup"]
     eu.drop("salaries"), eu["pay"].create(SALARIES)  # it is rebuilt and renamed between two calls
-    eu["backup"].sql("ALTER TABLE $t ADD COLUMN note STRING")
+    eu["backup"].sql("ALTER TABLE $t ADD COLUMN note STRING"), eu.replicate(direction="receive")
     eu.replicate(), us.replicate()
     assert all("may be a copy of salaries" in eu.problems[each] for each in ("backup", "pay")) and not has_secret(us)
 

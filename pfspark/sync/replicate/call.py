@@ -247,7 +247,8 @@ def _give_sign_of_life(
         "unmatched": sorted(unmatched),
         "problems": problems,
     }
-    changes["copies"] = {name: each for name, each in last.copies.items() if not request.selects(name)} | result.copies
+    unstarted = {*map(str.lower, listed)} - result.table_ids.keys()
+    changes["copies"] = {name: each for name, each in last.copies.items() if name in unstarted} | result.copies
     exclusions = (
         after_limited_call(last, choices.tables, call.at) if choices.tables else after_whole_call(last, choices.exclude, call.at)
     )

@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Sequence
 
+from pfspark.sync.table.delta.fallbacks import try_read
 from pfspark.sync.table.delta.view import TableView
 from pfspark.sync.table.life.key_choice import how_to_add_key
 from pfspark.sync.table.request import Request
@@ -20,9 +21,10 @@ def warn_about_missing_keys(tables: Sequence[Request]) -> None:
         return
     first, others = tables[0], len(tables) - NAMED_TABLES
     names = ", ".join(each.name.shown for each in tables[:NAMED_TABLES]) + (f" and {others} more" if others > 0 else "")
+    example = try_read(lambda: TableView.find(first.store.tables.spark, first.name), f"Cannot open {first.name.shown} again")
     logger.warning(
         "%s no key, so an update replicates as a deletion and an insertion. That suits logs and derived tables. If several sites "
         "update the rows of such a table, give it a key. %s.",
         f"Table {names} has" if len(tables) == 1 else f"The tables {names} have",
-        how_to_add_key(first, TableView.find(first.store.tables.spark, first.name)),
+        how_to_add_key(first, example),
     )
