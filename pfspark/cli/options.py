@@ -11,7 +11,7 @@ from collections.abc import Callable, Collection, Iterable
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from datetime import datetime, timedelta
-from typing import TYPE_CHECKING, Annotated, Any, TypeVar, get_type_hints
+from typing import TYPE_CHECKING, Annotated, Any, get_type_hints
 
 import typer
 
@@ -35,7 +35,6 @@ Ahead = Annotated[bool, typer.Option("--ahead", help="Allow a time more than one
 ALLOW_AHEAD = ContextVar("ALLOW_AHEAD", default=False)
 """Whether `--ahead` was passed to allow times far in the future."""
 FormatOption = Annotated[Format | None, typer.Option("--format", help="Print JSON Lines, CSV or Parquet instead of a table.")]
-CommandT = TypeVar("CommandT", bound=Callable[..., object])
 Host = Annotated[
     str | None, typer.Option("--host", "--site", help="The site of this lake, as the organization file names it under `hosts`.")
 ]
@@ -69,7 +68,7 @@ Folder = Annotated[str, typer.Option("--folder", help="Folder path or ID.", auto
 Path = Annotated[str, typer.Argument(help="Folder path or ID.", autocompletion=completion.folders)]
 
 
-def tabular(command: CommandT) -> CommandT:
+def tabular[CommandT: Callable[..., object]](command: CommandT) -> CommandT:
     """Mark a command that prints records of one kind, so that it gets the `--format` option."""
     command.tabular = True  # type: ignore[attr-defined]
     return command

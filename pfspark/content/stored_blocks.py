@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
-from typing import TypeVar
 
 from pfspark.content.body_transfer import lacking_hashes
 from pfspark.rules import blocks, transfer
@@ -11,8 +10,6 @@ from pfspark.spark.data.conversion import struct
 from pfspark.spark.data.relation import Relation
 from pfspark.spark.execution.evaluator import PUSHED_KEYS, Evaluator
 from pfspark.storage.snapshot import Snapshot
-
-T = TypeVar("T")
 
 LISTS = struct(blocks.LISTS)
 
@@ -22,7 +19,7 @@ def hashes_of(values: Iterable[str]) -> Relation:
     return Relation.of(({"hash": each} for each in values), transfer.HASHES)
 
 
-def in_pages(values: Sequence[T], size: int = PUSHED_KEYS) -> Iterator[Sequence[T]]:
+def in_pages[T](values: Sequence[T], size: int = PUSHED_KEYS) -> Iterator[Sequence[T]]:
     """Split a sequence. By default, a page of hashes is short enough to become the filter of a scan."""
     return (values[start : start + size] for start in range(0, len(values), size))
 

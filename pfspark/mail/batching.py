@@ -4,12 +4,9 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Iterable, Iterator
-from typing import TypeVar
-
-T = TypeVar("T")
 
 
-def batched(
+def batched[T](
     items: Iterable[T], size_of: Callable[[T], int], full_size: int, full_count: float = math.inf, *,
     salvages: tuple[type[Exception], ...] = (),
 ) -> Iterator[list[T]]:  # fmt: skip

@@ -23,7 +23,9 @@ from pfspark.model.constants import MAX_BODY_BYTES
 KEPT_BYTES = MAX_BODY_BYTES
 """Larger messages are not imported."""
 MAX_EXPANSION = 100
-"""How many times its size a gzip file may expand to, beyond one message of `KEPT_BYTES`. Mail expands about five times."""
+"""How many times its size a gzip file may expand to, beyond `SPARE_BYTES`. Mail expands about five times."""
+SPARE_BYTES = 4 * MAX_BODY_BYTES
+"""Room for messages that compress unusually well, so that an oversized one is reported and those after it are read."""
 PST_POSITIONS = 2**22
 """Positions reserved for the items of one PST folder, which are numbered consecutively."""
 EMLX_LENGTH = re.compile(rb"(?:\xef\xbb\xbf)?[ \t]*(\d{1,12})[ \t\r]*\n")
@@ -103,7 +105,7 @@ def _stream(path: Path | bytes, gzipped: bool, first: int = 0, size: int = 0) ->
                 block = unpacked.read1(count) if gzipped else file.read(count)
             except (EOFError, zlib.error, gzip.BadGzipFile) as error:
                 raise OSError(errno.EIO, f"Damaged gzip data: {error}") from error
-            if gzipped and unpacked.tell() > KEPT_BYTES + MAX_EXPANSION * file.tell():
+            if gzipped and unpacked.tell() > SPARE_BYTES + MAX_EXPANSION * file.tell():
                 raise OSError(errno.EFBIG, f"The gzip data expands more than {MAX_EXPANSION} times. Unpack the file first")
             if os.fstat(file.fileno()).st_size < size:
                 raise OSError(errno.EIO, "File was truncated during the import")

@@ -8,7 +8,6 @@ from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from dataclasses import replace
 from functools import partial
-from typing import TypeVar
 
 from pyspark.sql import DataFrame
 from pyspark.sql import functions as F
@@ -34,7 +33,6 @@ from pfspark.storage.rounds.ledger import HISTORY_TABLES, AsOf, LedgerRow
 from pfspark.storage.snapshot import Snapshot
 from pfspark.storage.tables import Tables
 
-T = TypeVar("T")
 CONTENT_COLUMNS = ("hash", "size", "at")
 """The columns of `content` in the certificate. The bodies are checked against their hashes instead."""
 EMPTY_DIGEST = hashlib.sha256(b"[]").hexdigest()
@@ -128,7 +126,7 @@ class DamageTracker:
         self.damages = set(damages)
         """The unreadable tables, each with its damaged file."""
 
-    def __call__(self, work: Callable[[], T]) -> T | None:
+    def __call__[T](self, work: Callable[[], T]) -> T | None:
         """Return the result of `work`, or None if it needs an unreadable table. Other errors are raised."""
         try:
             return work()

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from datetime import UTC, datetime
-from typing import TypeVar
 
 from pfspark.maintenance.hosts.acknowledgements import with_acknowledgements
 from pfspark.model.constants import RoundKind
@@ -17,8 +16,6 @@ from pfspark.replication.runner import Runner
 from pfspark.replication.state import ReplicationState
 from pfspark.storage.rounds.ledger import ROUND_TABLES, LedgerRow, RestoredStore
 from pfspark.storage.rounds.round_commit import Purpose
-
-T = TypeVar("T")
 
 
 def run_restore_round(
@@ -58,7 +55,7 @@ def fence_writers(runner: Runner) -> Head:
         return head
 
 
-def run_maintenance_round(
+def run_maintenance_round[T](
     runner: Runner, work: Callable[[Head], tuple[T, Mapping[str, str]]], purpose: Purpose = Purpose.ROUNDS,
     peers: Sequence[Peer] = (), entries: Mapping[str, int] | None = None,
 ) -> T:  # fmt: skip

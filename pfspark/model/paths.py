@@ -6,9 +6,6 @@ import hashlib
 import re
 import unicodedata
 from collections.abc import Callable, Container, Sequence
-from typing import TypeVar
-
-Folder = TypeVar("Folder")
 
 MAX_NAME_LENGTH = 255
 _EMPTY_NAME = "%empty"
@@ -67,7 +64,9 @@ def slash_path(path: str) -> str:
     return path.replace("/", escape_name("/")).replace("\\", "/") if path.startswith("\\") else path
 
 
-def ancestry(folder: Folder | None, known: Container[object], parent_of: Callable[[Folder], Folder | None]) -> list[Folder]:
+def ancestry[Folder](
+    folder: Folder | None, known: Container[object], parent_of: Callable[[Folder], Folder | None]
+) -> list[Folder]:
     """Return a folder and its ancestors, nearest first, stopping before the first one that is not in `known`.
 
     Concurrent moves can create a cycle. The result then ends before the first repeated folder.

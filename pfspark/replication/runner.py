@@ -9,7 +9,6 @@ from contextlib import contextmanager
 from datetime import UTC, datetime, timedelta
 from functools import partial
 from threading import RLock
-from typing import TypeVar
 
 from pfspark.errors import OtherWriterError
 from pfspark.model.constants import MAX_TIME, RoundKind
@@ -54,7 +53,6 @@ LakeVersions = tuple[Snapshot, Mapping[str, int]]
 """The snapshot of a lake's last round, and the current versions of the tables that users write."""
 RoundSelector = Callable[[Head, PeerWork], dict[str, datetime]]
 """Selects the organizations of the next round, and returns their round times."""
-T = TypeVar("T")
 
 
 class Runner:
@@ -91,7 +89,9 @@ class Runner:
         return self._run_round(now or datetime.now(UTC), dry_run, advance_clock=True)
 
     @scoped
-    def preview(self, now: datetime | None, disconnected: frozenset[str], inspect: Callable[[ReplicationState, Clocks], T]) -> T:
+    def preview[T](
+        self, now: datetime | None, disconnected: frozenset[str], inspect: Callable[[ReplicationState, Clocks], T]
+    ) -> T:
         """Call `inspect` with a copy of the state and the clocks of the round that would run at `now`."""
         head = self._refresh()
         peers = self.exchange.peers(head)

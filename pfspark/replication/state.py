@@ -7,7 +7,7 @@ from copy import copy
 from dataclasses import fields
 from datetime import datetime
 from functools import cache, partial
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple
 
 import pyarrow as pa
 from pyspark.sql import DataFrame, SparkSession
@@ -53,7 +53,7 @@ BY_FOLDER = (
 )  # fmt: skip
 """The tables of which a round reads only the folders in its scope."""
 
-Rows: TypeAlias = Relation | pa.Table | Iterable[Mapping[str, Any]]
+type Rows = Relation | pa.Table | Iterable[Mapping[str, Any]]
 Clocks = Mapping[str, Mapping[str, Any]]
 """The columns of the `clock` input for each organization in a round."""
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Any, TypeVar, cast
+from typing import TYPE_CHECKING, Any, cast
 from weakref import WeakKeyDictionary, WeakSet
 
 import pyarrow as pa
@@ -27,8 +27,6 @@ INLINE_BYTES = 512 << 10
 
 _SELF_CHECKS: WeakKeyDictionary[SparkSession, bool] = WeakKeyDictionary()
 _REFUSE_SUBPLANS: WeakSet[SparkSession] = WeakSet()
-
-T = TypeVar("T")
 
 
 def saves_requests(spark: SparkSession) -> bool:
@@ -48,12 +46,12 @@ def statement(spark: SparkSession, sql: str) -> DataFrame:
     return _deferred(spark, sql) if saves_requests(spark) else spark.sql(sql)
 
 
-def describe(spark: SparkSession, sql: str, read: Callable[[DataFrame], T]) -> T:
+def describe[T](spark: SparkSession, sql: str, read: Callable[[DataFrame], T]) -> T:
     """Return what `read` makes of the result of a `DESCRIBE` statement. That takes one request if the server allows it."""
     return describe_all(spark, [sql], read)
 
 
-def describe_all(spark: SparkSession, statements: Sequence[str], read: Callable[..., T]) -> T:
+def describe_all[T](spark: SparkSession, statements: Sequence[str], read: Callable[..., T]) -> T:
     """Call `read` with one DataFrame per `DESCRIBE` statement. If the server allows it, only its query takes a request."""
     if accepts_subplans(spark):
         try:

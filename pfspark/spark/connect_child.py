@@ -15,7 +15,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
 from threading import Lock, Thread
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 from weakref import WeakKeyDictionary, ref
 
 from pyspark.errors import PySparkException
@@ -26,7 +26,6 @@ if TYPE_CHECKING:
     from pyspark.sql import SparkSession
 
 logger = logging.getLogger(__name__)
-T = TypeVar("T")
 
 
 @dataclass
@@ -42,7 +41,7 @@ _LOCK, _CLOSE_LOCK = Lock(), Lock()
 CHECK_INTERVAL_S = 0.5
 
 
-def run(spark: SparkSession, query: Callable[[SparkSession], T]) -> T:
+def run[T](spark: SparkSession, query: Callable[[SparkSession], T]) -> T:
     """Call `query` with the child of a session, or with the session itself if it has no usable child."""
     with _LOCK:
         if spark not in _CHILDREN:

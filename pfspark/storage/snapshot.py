@@ -9,7 +9,6 @@ from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from datetime import datetime
 from functools import partial, reduce
-from typing import TypeVar
 
 import pyarrow as pa
 import pyarrow.compute as pc
@@ -35,7 +34,6 @@ from pfspark.storage.rounds.ledger_summary import LedgerSummary
 
 logger = logging.getLogger(__name__)
 
-T = TypeVar("T")
 COMPRESSION = 4
 """Assumed ratio of a table's size in memory to the size of its files."""
 LEDGER_PAGE = 5_000
@@ -147,7 +145,7 @@ class Snapshot:
 
         return self.optimistically(query)
 
-    def optimistically(self, query: Callable[[Snapshot], T]) -> T:
+    def optimistically[T](self, query: Callable[[Snapshot], T]) -> T:
         """Run a function that reads tables, without first asking a Spark Connect server whether they exist and can be read.
 
         If it fails, it runs again on this snapshot, which treats an absent optional table as empty and explains any other cause.

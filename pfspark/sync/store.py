@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import AbstractContextManager
 from datetime import datetime, timedelta
-from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, TypeAlias
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
 import pyarrow as pa
 from pyspark.sql import DataFrame
@@ -21,7 +21,7 @@ from pfspark.storage.tables import Tables
 if TYPE_CHECKING:
     from pfspark.sync.table.change_sets.listing import Folder
 
-Bodies: TypeAlias = Sequence[Mapping[str, Any]] | pa.Table
+type Bodies = Sequence[Mapping[str, Any]] | pa.Table
 
 
 class AnyStore(Protocol):

@@ -9,7 +9,7 @@ import time
 from collections.abc import Callable, Iterator
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 import pytest
 
@@ -28,10 +28,9 @@ START = datetime(2026, 1, 5, tzinfo=UTC)
 QUARTER, WEEK = timedelta(minutes=15), timedelta(days=7)
 FOLDERS = 3_334
 """About 10,000 replicas, at three per folder."""
-T = TypeVar("T")
 
 
-def timed(work: Callable[[], T]) -> tuple[float, T]:
+def timed[T](work: Callable[[], T]) -> tuple[float, T]:
     began = time.perf_counter()
     result = work()
     return time.perf_counter() - began, result

@@ -7,7 +7,7 @@ from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from datetime import datetime, timedelta
 from itertools import chain, groupby
-from typing import TYPE_CHECKING, Annotated, Any, Literal, TypeVar
+from typing import TYPE_CHECKING, Annotated, Any, Literal
 
 import typer
 
@@ -24,7 +24,6 @@ if TYPE_CHECKING:
     from pfspark.lake import Lake
     from pfspark.query.reporting.event_log import EventLog
 
-T = TypeVar("T")
 EventEntry = tuple[dict[str, Any], str]
 """An event's JSON record and its text."""
 MAX_LOG_BYTES = 256 * 2**20
@@ -159,7 +158,7 @@ def _validate_follow(follow: bool, as_of: str | None) -> None:
         raise UsageError("Cannot use --follow with CSV or Parquet. Use --format json or omit --format.")
 
 
-def _batches(
+def _batches[T](
     lake: Lake, read_entries: Callable[[], Iterable[T]], since: datetime | timedelta | None, limit: int | None, follow: bool, *,
     at: Callable[[T], datetime | None], org_of: Callable[[T], str | None] = lambda entry: None,
 ) -> Iterator[Iterable[T]]:  # fmt: skip
@@ -191,7 +190,7 @@ def _batches(
         since = limit = None  # these filters apply only to the first batch
 
 
-def tail(
+def tail[T](
     entries: Iterable[T], since: datetime | timedelta | None, limit: int | None, *, at: Callable[[T], datetime | None]
 ) -> Iterable[T]:
     """Filter entries by `since` and keep the last `limit`.
@@ -207,7 +206,7 @@ def tail(
     return entries if limit is None else deque(entries, maxlen=min(limit, sys.maxsize))
 
 
-def _recent(entries: Iterable[T], span: timedelta, at: Callable[[T], datetime | None]) -> tuple[Iterable[T], datetime | None]:
+def _recent[T](entries: Iterable[T], span: timedelta, at: Callable[[T], datetime | None]) -> tuple[Iterable[T], datetime | None]:
     """Return the recent entries and the cutoff time, which is `span` before the latest entry.
 
     To save memory, leading entries older than the cutoff are dropped while reading. The caller filters the rest.

@@ -7,7 +7,7 @@ import re
 import tomllib
 from collections.abc import Mapping
 from pathlib import Path
-from typing import Any, AnyStr
+from typing import Any
 
 from pfspark.errors import ScenarioError, UsageError
 
@@ -63,7 +63,7 @@ def text_of(path: Path) -> str:
         raise UsageError(f"{path}: Cannot read the file: {reason}. Specify a TOML file or a directory of scenarios.") from None
 
 
-def _check_size(text: AnyStr, file: str) -> AnyStr:
+def _check_size[Text: (str, bytes)](text: Text, file: str) -> Text:
     """Return the text unchanged, or raise ScenarioError if it exceeds `MAX_FILE_BYTES`."""
     if len(text) > MAX_FILE_BYTES:
         raise ScenarioError(f"{file}: The file is larger than {MAX_FILE_BYTES // 2**20} MiB. Split it into several files.")

@@ -4,15 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass, replace
-from typing import Any, TypeVar
+from typing import Any
 
 from pfspark.config.files.schemas import check_schema, format_settings
 from pfspark.config.schema_specs import SchemaSpec, TableSpec, specs_of
 from pfspark.errors import LakeError
 from pfspark.lake.configuration.changes import Change, compared, kept
 from pfspark.model.constants import PlanAction
-
-Spec = TypeVar("Spec", SchemaSpec, TableSpec)
 
 
 @dataclass(frozen=True)
@@ -62,7 +60,7 @@ def _merged(before: SchemaSpec, declared: SchemaSpec) -> SchemaSpec:
     return _overridden(before, declared).model_copy(update={"tables": before.tables | tables})
 
 
-def _overridden(before: Spec, declared: Spec) -> Spec:
+def _overridden[Spec: (SchemaSpec, TableSpec)](before: Spec, declared: Spec) -> Spec:
     return before.model_copy(update={name: value for name, value in declared if value is not None})
 
 
@@ -80,7 +78,7 @@ def _changes(name: str, before: SchemaSpec, after: SchemaSpec, declared: SchemaS
         yield from _compare("table", f"{name}.{table}", before.tables.get(table), after.tables.get(table), own, effects)
 
 
-def _compare(
+def _compare[Spec: (SchemaSpec, TableSpec)](
     kind: str, name: str, old: Spec | None, new: Spec | None, declared: Spec | None, effects: list[str]
 ) -> Iterator[Change]:
     """Yield the entry for a schema or a table, and one for the settings that stay although the file omits them."""

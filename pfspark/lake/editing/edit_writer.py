@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any, TypeAlias
+from typing import Any
 
 import pyarrow as pa
 from pyspark.sql import DataFrame
@@ -14,7 +14,7 @@ from pfspark.spark.data.relation import Relation
 from pfspark.spark.execution.evaluator import Evaluator
 from pfspark.spark.runtime.tuning import max_tasks
 
-Rows: TypeAlias = Sequence[Mapping[str, Any]] | pa.Table | Relation | DataFrame
+type Rows = Sequence[Mapping[str, Any]] | pa.Table | Relation | DataFrame
 
 
 def append_edits(

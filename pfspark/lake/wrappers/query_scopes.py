@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import wraps
 from inspect import isfunction
-from typing import Any, TypeVar
+from typing import Any
 
 from pyspark.sql import DataFrame
 
@@ -14,10 +14,8 @@ from pfspark.lake.wrappers.recent_checks import reusing_checks
 from pfspark.spark.scratch import leases, scopes
 from pfspark.spark.session import jvm_has_exited
 
-C = TypeVar("C", bound=type)
 
-
-def with_scratch_scopes(cls: C) -> C:
+def with_scratch_scopes[C: type](cls: C) -> C:
     """Decorate a class whose instances have a `_context`, so that each of its public methods is a `query_scope`."""
     for name, member in [*vars(cls).items()]:
         if isfunction(member) and not name.startswith("_"):

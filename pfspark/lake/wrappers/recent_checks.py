@@ -11,11 +11,9 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass, field
-from typing import TypeVar, cast
+from typing import cast
 
 from pfspark.storage.tables import Tables
-
-T = TypeVar("T")
 
 MAX_AGE_S = 10.0
 """How long a check is reused, so that a slow step is followed by a new one."""
@@ -41,7 +39,7 @@ def reusing_checks() -> Iterator[None]:
         _CHECKS.reset(token)
 
 
-def recent(tables: Tables, subject: str, check: Callable[[], T]) -> T:
+def recent[T](tables: Tables, subject: str, check: Callable[[], T]) -> T:
     """Return the result of `check`, or that of a recent check of the same subject."""
     if (by_lake := _CHECKS.get()) is None or tables.lists_versions_cheaply:
         return check()

@@ -5,16 +5,13 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping
 from functools import wraps
 from inspect import getmembers, isfunction, signature
-from typing import Annotated, Any, TypeVar
+from typing import Annotated, Any
 
 from pydantic import ConfigDict, PlainValidator, ValidationError, validate_call
 from pydantic_core import ErrorDetails, PydanticKnownError
 
 from pfspark.errors import UsageError
 from pfspark.model.units import short_repr
-
-T = TypeVar("T")
-C = TypeVar("C", bound=type)
 
 MAX_VALUE_LENGTH = 60
 _CONFIG = ConfigDict(strict=True, arbitrary_types_allowed=True, defer_build=True)
@@ -31,11 +28,11 @@ def _require_list(value: object) -> object:
     return value
 
 
-ListOf = Annotated[Iterable[T], PlainValidator(_require_list)]
+type ListOf[T] = Annotated[Iterable[T], PlainValidator(_require_list)]
 """An iterable argument. Pydantic's own `Iterable` would take a string for a list of its characters."""
 
 
-def type_checked(cls: C) -> C:
+def type_checked[C: type](cls: C) -> C:
     """Decorate a class so that its public instance methods raise UsageError for an argument of the wrong type."""
     for name, method in getmembers(cls, isfunction):
         if not name.startswith("_"):

@@ -10,7 +10,7 @@ import math
 import re
 from collections.abc import Callable
 from concurrent.futures import wait
-from typing import Any, TypeVar
+from typing import Any
 
 from pfspark.errors import LakeError
 from pfspark.model.schemas import TABLES
@@ -22,8 +22,6 @@ from pfspark.spark.runtime import temp_dirs
 from pfspark.storage import failures
 from pfspark.storage.backends.backend import Backend
 from pfspark.storage.sidecars.sidecar_files import SCRATCH
-
-T = TypeVar("T")
 
 _stalled: dict[str, Watched[Any]] = {}
 """The last unfinished step of each peer's lake. No other starts until it ends, so blocked threads do not accumulate."""
@@ -37,7 +35,7 @@ class PostponedError(PeerError):
     """A step is still waiting for a peer, and has not reached the timeout."""
 
 
-def read_peer(local: Backend, peer: Peer, step: Callable[[], T], *, may_postpone: bool = False) -> T:
+def read_peer[T](local: Backend, peer: Peer, step: Callable[[], T], *, may_postpone: bool = False) -> T:
     """Run a step that reads a peer, and return its result. A cancelled step may still be running, so give it its own state.
 
     Args:

@@ -9,7 +9,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
 from functools import partial
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from pfspark.model import command_lines
 from pfspark.model.constants import MIN_TIME, Entry
@@ -35,7 +35,6 @@ from pfspark.storage.tables import Tables
 
 logger = logging.getLogger(__name__)
 
-T = TypeVar("T")
 
 RETRY_AFTER_S, FIRST_RETRY_S = 60.0, 4.0
 """Seconds before a run reads a peer again whose ledger was readable but whose other tables were not.
@@ -158,7 +157,7 @@ class Exchange:
         self._failures[key], self._skipped[key] = _Failure(error, pause, time.monotonic() + pause), error
         self._report(_after(error, peer))
 
-    def _read(self, local: Backend, peer: Peer, step: Callable[[], T]) -> T | None:
+    def _read[T](self, local: Backend, peer: Peer, step: Callable[[], T]) -> T | None:
         """Run a step of a pull, or return None if the peer fails. A pull is not postponed twice, or it might never end."""
         failure = self._failures.get((peer.org, peer.host))
         was_postponed = failure is not None and isinstance(failure.error, PostponedError)

@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from enum import Enum, auto
 from functools import cached_property, partial
 from threading import Lock
-from typing import Any, TypeAlias, cast
+from typing import Any, cast
 
 import pyarrow as pa
 import pyarrow.compute as pc
@@ -28,11 +28,11 @@ class Unfetched(Enum):
     NEEDS_SPARK = auto()
 
 
-Fetched: TypeAlias = pa.Table | Unfetched
-Fetch: TypeAlias = Callable[[pc.Expression, Sequence[str]], Fetched]
+type Fetched = pa.Table | Unfetched
+type Fetch = Callable[[pc.Expression, Sequence[str]], Fetched]
 """Returns some columns of the rows that match a filter, without a Spark job."""
-Columns: TypeAlias = Callable[[str], Any]
-Condition: TypeAlias = Callable[[Columns], Any]
+type Columns = Callable[[str], Any]
+type Condition = Callable[[Columns], Any]
 """Builds a filter from a function that returns a column, with the operators that Spark and Arrow share."""
 
 

@@ -19,12 +19,9 @@ from collections.abc import Callable, Iterable, Mapping
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 from functools import cached_property, wraps
-from typing import Any, NamedTuple, ParamSpec, TypeVar, cast
+from typing import Any, NamedTuple, cast
 
 from pyspark.sql import DataFrame
-
-P = ParamSpec("P")
-T = TypeVar("T")
 
 BLOCK_ROWS = 1 << 15
 """Rows in one block of a long sequence, such as the edits of a folder. Blocks are processed in parallel."""
@@ -148,7 +145,7 @@ RULES: dict[str, Rule] = {}
 """The registry of declared rules, by name."""
 
 
-def rule(
+def rule[**P](
     returns: str = "",
     *,
     like: str = "",
@@ -193,7 +190,7 @@ def source(name: str) -> DataFrame:
     return cast(DataFrame, Node(name))
 
 
-def phase(build: Callable[P, T]) -> Callable[P, T]:
+def phase[**P, T](build: Callable[P, T]) -> Callable[P, T]:
     """Mark a function that builds one phase of the graph. Its nodes are labeled with the function's name."""
 
     @wraps(build)

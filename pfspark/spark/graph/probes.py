@@ -12,7 +12,7 @@ from collections.abc import Hashable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import reduce
 from operator import and_
-from typing import NamedTuple, TypeAlias, cast
+from typing import NamedTuple, cast
 
 import pyarrow as pa
 from pyspark.sql import Column, DataFrame
@@ -21,7 +21,7 @@ from pyspark.sql import functions as F
 from pfspark.spark.graph.dag import Node, node, rule
 from pfspark.spark.graph.traversal import steps
 
-Marks: TypeAlias = Mapping[Node, pa.ChunkedArray]
+type Marks = Mapping[Node, pa.ChunkedArray]
 """For each filter, whether each row of a result passes it. Null counts as false."""
 
 

@@ -8,7 +8,6 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import contextmanager
 from contextvars import ContextVar
 from functools import cached_property
-from typing import ParamSpec, TypeVar
 
 from py4j.protocol import Py4JError
 from pyspark import inheritable_thread_target
@@ -21,9 +20,6 @@ from pfspark.spark.runtime.external_session import is_classic
 from pfspark.spark.runtime.jvm_lookups import cache_lookups_in_own_threads
 from pfspark.spark.runtime.own_threads import adopt_thread
 from pfspark.spark.scratch import scopes
-
-P = ParamSpec("P")
-T = TypeVar("T")
 
 _FORBIDS_THREADS: ContextVar[bool] = ContextVar("_FORBIDS_THREADS", default=False)
 
@@ -61,7 +57,7 @@ def inheriting_thread_pool(spark: Session, max_workers: int) -> ThreadPoolExecut
 class _CallingThread(ThreadPoolExecutor):
     """Runs each task when it is submitted. An error is raised at once."""
 
-    def submit(self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
+    def submit[**P, T](self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
         future: Future[T] = Future()
         future.set_result(fn(*args, **kwargs))
         return future
@@ -70,7 +66,7 @@ class _CallingThread(ThreadPoolExecutor):
 class _ScopedPool(ThreadPoolExecutor):
     """Runs each task in the scope of scratch data in which it was submitted."""
 
-    def submit(self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
+    def submit[**P, T](self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
         return super().submit(scopes.in_current_scope(fn), *args, **kwargs)
 
 
@@ -92,7 +88,7 @@ class _InheritingPool(_ScopedPool):
             cache_lookups_in_own_threads(self._spark._jvm)
         return is_enabled
 
-    def submit(self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
+    def submit[**P, T](self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
         if self._unprepared:
             self._unprepared -= 1
             self._initializers.append(inheritable_thread_target(self._spark)(adopt_thread if self._is_patched else lambda: None))

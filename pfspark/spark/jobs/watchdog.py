@@ -11,7 +11,7 @@ from concurrent.futures import CancelledError, Future, wait
 from concurrent.futures import thread as thread_pools
 from contextlib import contextmanager, nullcontext
 from contextvars import ContextVar, copy_context
-from typing import Any, Generic, TypeVar
+from typing import Any
 from uuid import uuid4
 
 from py4j.protocol import Py4JError, Py4JJavaError
@@ -24,7 +24,6 @@ from pfspark.spark.scratch import scopes
 
 logger = logging.getLogger(__name__)
 
-T = TypeVar("T")
 
 CHECKS_PER_TIMEOUT = 10
 """How often progress is checked. Most work ends before the first check, and then costs no query of Spark's status."""
@@ -32,7 +31,7 @@ CHECKS_PER_TIMEOUT = 10
 CURRENT: ContextVar[Watched[Any] | None] = ContextVar("CURRENT", default=None)
 
 
-class Watched(Generic[T]):
+class Watched[T]:
     """Work that runs in a daemon thread, with a tag on its Spark jobs.
 
     Progress is a job that starts or ends, a task that finishes or reads data, or a call of `report_progress`.
@@ -166,7 +165,7 @@ def awaiting_response() -> Iterator[None]:
     report_progress()
 
 
-def in_background(work: Callable[[], T]) -> Future[T]:
+def in_background[T](work: Callable[[], T]) -> Future[T]:
     """Run work in a daemon thread. A thread pool would block the exit of the process while a dead mount blocks the work."""
     future: Future[T] = Future()
 

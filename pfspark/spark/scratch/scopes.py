@@ -16,14 +16,11 @@ from collections.abc import Callable, Generator, Iterable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
 from functools import wraps
-from typing import Any, ParamSpec, TypeVar, cast
+from typing import Any, cast
 from weakref import finalize
 
 from py4j.protocol import Py4JError
 from pyspark.errors import PySparkException
-
-P = ParamSpec("P")
-T = TypeVar("T")
 
 _HELD: ContextVar[set[ScratchData] | None] = ContextVar("_HELD", default=None)
 _RELEASED: deque[Callable[[], object]] = deque()
@@ -64,7 +61,7 @@ def scope() -> Iterator[set[ScratchData]]:
         _end(held)
 
 
-def scoped(function: Callable[P, T]) -> Callable[P, T]:
+def scoped[**P, T](function: Callable[P, T]) -> Callable[P, T]:
     """Make each call of a function a scope. If it returns an iterator, the scope ends with that iterator."""
 
     @wraps(function)
@@ -87,7 +84,7 @@ def recording() -> Iterator[set[ScratchData]]:
         hold(read)
 
 
-def in_current_scope(task: Callable[P, T]) -> Callable[P, T]:
+def in_current_scope[**P, T](task: Callable[P, T]) -> Callable[P, T]:
     """Return a function that belongs to the caller's scope in whichever thread it runs."""
     held = _HELD.get()
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 from collections.abc import Callable
 from functools import cached_property
-from typing import TypeVar
 
 from pyspark.sql import SparkSession
 
@@ -16,10 +15,8 @@ from pfspark.storage.backends import parts
 from pfspark.storage.backends.peer.followed_lake import FollowedLake
 from pfspark.storage.backends.spark.commits import Hook
 
-T = TypeVar("T")
 
-
-def _writing_part(select: Callable[[parts.Writing], T]) -> cached_property[T]:
+def _writing_part[T](select: Callable[[parts.Writing], T]) -> cached_property[T]:
     def get(backend: Backend) -> T:
         if backend._writing_parts is None:
             raise AttributeError(f"The lake at {backend.where} is followed as a peer, and has no part that writes.")

@@ -4,13 +4,11 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable
-from typing import TypeVar, cast
+from typing import cast
 
 import pyarrow as pa
 
 from pfspark.storage.delta.known_commits import KnownCommits
-
-T = TypeVar("T")
 
 
 class Memory:
@@ -30,7 +28,7 @@ class Memory:
         self.commit_attempts = Counter[str]()
         self._results: dict[tuple[str, str], tuple[object, object]] = {}
 
-    def cached(self, name: str, subject: str, marker: object, query: Callable[[], T]) -> T:
+    def cached[T](self, name: str, subject: str, marker: object, query: Callable[[], T]) -> T:
         """Run a query on a table, or return the last result for this `subject` if it had an equal `marker`."""
         if (known := self._results.get((name, subject))) is None or known[0] != marker:
             known = self._results[name, subject] = marker, query()

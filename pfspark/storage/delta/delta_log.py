@@ -16,7 +16,7 @@ import re
 from collections.abc import Iterable, Mapping
 from functools import lru_cache
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Any, NamedTuple
 from urllib.parse import unquote
 
 from pfspark.storage.delta.fallback import attempt
@@ -25,7 +25,6 @@ from pfspark.storage.sidecars.locks import UNKNOWN_VERSION
 if TYPE_CHECKING:
     import pyarrow as pa
 
-T = TypeVar("T")
 
 LOG = "_delta_log"
 LAST_CHECKPOINT = "_last_checkpoint"
@@ -296,7 +295,7 @@ def parse_checkpoint(rows: pa.Table) -> dict[str, list[Any]]:
     return actions
 
 
-def apply_commit(files: dict[str, T], removed: Iterable[str], added: Mapping[str, T]) -> None:
+def apply_commit[T](files: dict[str, T], removed: Iterable[str], added: Mapping[str, T]) -> None:
     """Advance a table's files by one commit. A file that the commit both removes and adds stays."""
     for name in removed:
         files.pop(name, None)

@@ -16,7 +16,7 @@ from contextlib import contextmanager
 from functools import partial
 from importlib.util import find_spec
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Literal, TypeVar
+from typing import TYPE_CHECKING, Any, Literal
 
 import pyarrow as pa
 import pyarrow.compute as pc
@@ -34,7 +34,6 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger(__name__)
 
-T = TypeVar("T")
 
 SMALL_ROWS, SMALL_SIZE = 2_000, 2**17
 """Row and byte limits up to which a table is read without Spark and inlined in plans. Spark takes a second to list one."""
@@ -254,7 +253,7 @@ def candidate_row_groups(
     return [*(fragment.subset(row_filter, columns) if fragment.num_row_groups > 1 else fragment).row_groups]
 
 
-def _read(read_one: Callable[[T], pa.Table], files: Sequence[T], schema: pa.Schema) -> pa.Table:
+def _read[T](read_one: Callable[[T], pa.Table], files: Sequence[T], schema: pa.Schema) -> pa.Table:
     """Apply `read_one` to each file and concatenate the results."""
     if len(files) < PARALLEL_READ_FILES:
         return pa.concat_tables([schema.empty_table(), *map(read_one, files)])

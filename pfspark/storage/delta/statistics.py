@@ -6,7 +6,7 @@ import sys
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from datetime import datetime, timedelta
-from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Any
 
 import pyarrow as pa
 import pyarrow.compute as pc
@@ -14,9 +14,8 @@ import pyarrow.compute as pc
 if TYPE_CHECKING:
     import pyarrow.dataset as ds
 
-T = TypeVar("T")
 
-Bounds: TypeAlias = tuple[Any, Any, int | None]
+type Bounds = tuple[Any, Any, int | None]
 """The lowest value of a column, the highest, and the number of nulls. None stands for unknown."""
 
 
@@ -36,7 +35,7 @@ def guarantee(bounds: Mapping[pa.Field, Bounds]) -> pc.Expression:
     return result
 
 
-def candidates(
+def candidates[T](
     parts: Sequence[T], bounds: Callable[[T, pa.Field], Bounds], row_filter: pc.Expression, columns: pa.Schema
 ) -> list[T]:
     """Return the files or row groups whose statistics allow a match. `columns` are the columns that the filter reads."""
@@ -45,7 +44,7 @@ def candidates(
     return [parts[int(each.path)] for each in numbered.get_fragments(row_filter)]
 
 
-def dataset(files: Mapping[str, T], bounds: Callable[[T, pa.Field], Bounds], columns: pa.Schema) -> ds.Dataset:
+def dataset[T](files: Mapping[str, T], bounds: Callable[[T, pa.Field], Bounds], columns: pa.Schema) -> ds.Dataset:
     """Return a dataset of local files, given by their paths, that a filter on these `columns` can skip."""
     import pyarrow.dataset as ds
     import pyarrow.fs as fs

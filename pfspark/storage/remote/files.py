@@ -12,7 +12,7 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import closing, contextmanager, suppress
 from contextvars import copy_context
 from functools import cached_property
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from py4j.protocol import Py4JJavaError
 from pyspark.sql import SparkSession
@@ -21,9 +21,6 @@ from pfspark.errors import LakeError
 from pfspark.spark.jobs.watchdog import awaiting_response, report_progress
 from pfspark.spark.runtime import file_systems
 from pfspark.storage.remote.descriptors import SharedDescriptors, open_without_read_ahead
-
-T = TypeVar("T")
-R = TypeVar("R")
 
 CONCURRENT_REQUESTS = 16
 PIECE_BYTES = 64 << 10
@@ -223,7 +220,7 @@ def _joined(pieces: Iterable[bytes]) -> bytes:
     return b"".join(received)
 
 
-def concurrently(request: Callable[[T], R], arguments: Iterable[T], limit: int = CONCURRENT_REQUESTS) -> Iterator[R]:
+def concurrently[T, R](request: Callable[[T], R], arguments: Iterable[T], limit: int = CONCURRENT_REQUESTS) -> Iterator[R]:
     """Yield the results in order. At most `limit` requests are under way or waiting to be consumed."""
     threads, pending = ThreadPoolExecutor(limit), deque[Future[R]]()
     try:

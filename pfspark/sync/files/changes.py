@@ -7,7 +7,6 @@ from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor, wait
 from functools import partial
 from threading import Event
-from typing import TypeVar
 
 from pfspark.sync.files.disk import Disk
 from pfspark.sync.tree.decisions import Decision
@@ -16,14 +15,12 @@ from pfspark.sync.tree.sync_pass import SyncPass
 THREADS = 16
 RENEWAL_INTERVAL_S = 10.0
 
-T = TypeVar("T")
-D = TypeVar("D", bound=Decision)
-Change = Callable[[int, D], None]
+type Change[D: Decision] = Callable[[int, D], None]
 """Changes a decision's file in the directory that has the given descriptor, or raises OSError."""
 _Problems = list[tuple[str, int]]
 
 
-def change_files(sync: SyncPass, disk: Disk, rows: Sequence[D], change: Change[D]) -> list[D]:
+def change_files[D: Decision](sync: SyncPass, disk: Disk, rows: Sequence[D], change: Change[D]) -> list[D]:
     """Return the rows whose change is durable, and report the others."""
     by_pair, is_stopped, changed = defaultdict[str, list[D]](list), Event(), []
     for row in rows:
@@ -41,7 +38,7 @@ def change_files(sync: SyncPass, disk: Disk, rows: Sequence[D], change: Change[D
     return changed
 
 
-def _run_in_threads(sync: SyncPass, tasks: Sequence[Callable[[], T]], is_stopped: Event) -> list[T]:
+def _run_in_threads[T](sync: SyncPass, tasks: Sequence[Callable[[], T]], is_stopped: Event) -> list[T]:
     with ThreadPoolExecutor(THREADS) as threads:
         try:
             futures = [threads.submit(each) for each in tasks]
@@ -52,7 +49,7 @@ def _run_in_threads(sync: SyncPass, tasks: Sequence[Callable[[], T]], is_stopped
     return [each.result() for each in futures]
 
 
-def _change_directory(
+def _change_directory[D: Decision](
     disk: Disk, name: str, rows: Sequence[D], change: Change[D], is_stopped: Event
 ) -> tuple[list[D], _Problems]:
     changed, problems = [], []

@@ -11,7 +11,7 @@ import time
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
-from typing import BinaryIO, Generic, NamedTuple, TypeVar
+from typing import BinaryIO, NamedTuple
 
 from pfspark.documents.names import decoded
 from pfspark.documents.reading import read_block, read_file
@@ -58,10 +58,7 @@ class Stream(NamedTuple):
     blocks: Iterable[bytes]
 
 
-Body = TypeVar("Body", bound=bytes | BlockList | Stream, covariant=True)
-
-
-class Content(NamedTuple, Generic[Body]):
+class Content[Body: bytes | BlockList | Stream](NamedTuple):
     """What travels with a version of a file. None means that the version does not say."""
 
     body: Body

@@ -18,7 +18,7 @@ from pfspark.spark.data import limits
 from pfspark.spark.data.relation import Relation
 from pfspark.sync.control.activity import Event
 from pfspark.sync.files import plan
-from pfspark.sync.files.changes import Change, D, change_files
+from pfspark.sync.files.changes import Change, change_files
 from pfspark.sync.files.comparison import MATCHED, Comparison, Unsaved
 from pfspark.sync.files.disk import Content, Disk, Expected, StaleStampError, Stream
 from pfspark.sync.files.edits import BATCH_FILES, Edits
@@ -190,7 +190,7 @@ class Files(Entries):
             del self._listing.stamps[self._sync.active[row["pair"]].name or ""][row["identity"]]
         return removed
 
-    def _change(self, rows: Sequence[D], change: Change[D], *, found_hash: Callable[[D], str | None]) -> list[D]:
+    def _change[D: Decision](self, rows: Sequence[D], change: Change[D], *, found_hash: Callable[[D], str | None]) -> list[D]:
         """Change files. If one has changed behind its stamp, record it without a stamp, so that the next pass reads it."""
         stale: list[Decision] = []
 

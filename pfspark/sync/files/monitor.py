@@ -7,7 +7,7 @@ import os
 import time
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Any, TypeVar
+from typing import Any
 
 from pfspark.errors import RefusedError, UsageError
 from pfspark.mail.files import open_regular
@@ -17,8 +17,6 @@ from pfspark.sync.files.listing import Listing
 from pfspark.sync.files.mounts import Mounts
 from pfspark.sync.files.paths import MARKER, ROOT
 from pfspark.sync.files.scanner import Scan, Scanner
-
-T = TypeVar("T")
 
 SCAN_INTERVAL_S = 30.0
 """The shortest time between scans of the whole tree. Network shares send no events for the changes of other machines."""
@@ -84,7 +82,7 @@ class Monitor:
             self._timeouts = 0 if ended - started < RESPONSE_TIMEOUT_S else self._timeouts
         return scans
 
-    def _guarded(self, read: Callable[[], T]) -> T:
+    def _guarded[T](self, read: Callable[[], T]) -> T:
         """Raise RefusedError if a read makes no progress. No other starts until it ends."""
         if not self._watches:
             return read()

@@ -9,7 +9,7 @@ import time
 from array import array
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from itertools import pairwise
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from imapclient import IMAPClient
 
@@ -41,7 +41,6 @@ NO_UID_NEXT = 2**32
 _SIZE_AND_TIME = ("RFC822.SIZE", "INTERNALDATE")
 _BARE_CR = re.compile(rb"\r(?!\n)")
 _APPENDUID = re.compile(rb"\[APPENDUID (\d+) ([\d:,]+)\]", re.I)
-T = TypeVar("T")
 
 
 class Status(NamedTuple):
@@ -106,7 +105,7 @@ class Connection:
             self._disconnect()
             raise
 
-    def _repeated(self, commands: Callable[[], T]) -> T:
+    def _repeated[T](self, commands: Callable[[], T]) -> T:
         """Run commands that can be repeated. If the session ends twice, the server refuses them in that way."""
         try:
             return commands()

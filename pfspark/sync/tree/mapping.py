@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Mapping
 from datetime import UTC, datetime
 from functools import cached_property
-from typing import TypeVar
 
 import pyarrow as pa
 import pyarrow.compute as pc
@@ -24,8 +23,6 @@ from pfspark.storage.delta import table_creation
 from pfspark.storage.tables import Tables
 from pfspark.sync.records import Record, Tombstone
 from pfspark.sync.tree import decisions
-
-R = TypeVar("R", bound=Record)
 
 _PER_CONTAINER = (
     MappingKind.MAILBOX,
@@ -53,7 +50,7 @@ class MappingTable:
         self._history = rows.sort_by([("at", "ascending"), ("deleted", "ascending")])
         self._last_write: datetime = pc.max(rows["at"]).as_py() or MIN_TIME
 
-    def current(self, kind: type[R]) -> list[R]:
+    def current[R: Record](self, kind: type[R]) -> list[R]:
         """Return the records of a kind that does not describe entries, latest first, as of the start of the pass."""
         history = self._history.filter(pc.equal(self._history["kind"], str(kind.KIND)))
         last_positions = {id: position for position, id in enumerate(history["id"].to_pylist())}

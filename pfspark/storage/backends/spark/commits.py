@@ -6,7 +6,6 @@ import contextlib
 import threading
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import AbstractContextManager
-from typing import TypeVar
 
 from pfspark.storage.backends.memory import Memory
 from pfspark.storage.backends.spark.location import Location
@@ -18,7 +17,6 @@ from pfspark.storage.rounds.ledger import ROUND_TABLES
 MAX_ATTEMPTS = 6
 """Attempts for a statement that conflicts with concurrent appends."""
 
-T = TypeVar("T")
 Hook = Callable[[str], object]
 
 
@@ -66,7 +64,7 @@ class Commits:
             raise write_error(self._where, name, error) from error
         self._hook(f"after {name}")
 
-    def retrying(self, name: str, statement: Callable[[], T]) -> T:
+    def retrying[T](self, name: str, statement: Callable[[], T]) -> T:
         """Run a statement that modifies a table and return its result, retrying after conflicts with concurrent appends.
 
         Raises:

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Sequence
 from enum import Enum, auto
 from pathlib import Path
-from typing import TypeVar
 
 from pfspark.spark import connect
 from pfspark.spark.runtime.quiet_logging import suppress_error_logs
@@ -14,8 +13,6 @@ from pfspark.storage.backends.spark.location import Location
 from pfspark.storage.delta.history import Commit, is_append_only, is_maintenance, last_commits, overwrites
 from pfspark.storage.failures import SPARK_ERRORS, is_missing, read_error
 from pfspark.storage.sidecars.locks import UNKNOWN_VERSION
-
-T = TypeVar("T")
 
 
 class LookupCost(Enum):
@@ -49,7 +46,7 @@ class SparkLog:
     def forget_files(self) -> None:
         """Make later reads open every file again. Spark always does."""
 
-    def unless_changed(self, name: str, subject: str, query: Callable[[], T]) -> T:
+    def unless_changed[T](self, name: str, subject: str, query: Callable[[], T]) -> T:
         """Run a query on a table, or return the last result for this `subject` if the table is known to be unchanged."""
         marker = self.change_marker(name)
         return query() if marker is None else self.memory.cached(name, subject, marker, query)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass, replace
-from typing import TypeVar
 
 from pyspark.sql import DataFrame
 
@@ -17,8 +16,6 @@ from pfspark.sync.table.delta.fallbacks import try_read
 from pfspark.sync.table.delta.view import TableView
 from pfspark.sync.table.planning.plan import Plan
 from pfspark.sync.table.rows.sizing import is_bulk, materialized
-
-T = TypeVar("T")
 
 
 @dataclass(frozen=True)
@@ -101,7 +98,7 @@ def _is_cheaper_than_scan(plan: Plan, table: TableView) -> bool:
     return not (_is_feed_of_no_use(plan) or any(map(table.is_overwritten_by, observed.user_commits)))
 
 
-def unless_unreadable(table: TableView, read: Callable[[], T]) -> T | None:
+def unless_unreadable[T](table: TableView, read: Callable[[], T]) -> T | None:
     """Call `read`, which reads the table's changes. If it fails, log why and return None, so that all rows are compared."""
     return try_read(read, f"Comparing all rows of {table.name.shown}, because its change feed cannot be read")
 

@@ -4,17 +4,14 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
-from typing import TypeVar
 
 from pfspark.spark.runtime.quiet_logging import suppress_error_logs
 from pfspark.storage.failures import SPARK_ERRORS, is_process_failure, is_temporary, short_cause
 
 logger = logging.getLogger(__name__)
 
-T = TypeVar("T")
 
-
-def try_read(read: Callable[[], T], consequence: str) -> T | None:
+def try_read[T](read: Callable[[], T], consequence: str) -> T | None:
     """Return the result of `read`. If Spark cannot compute it, log the `consequence` with the cause, and return None.
 
     A failure of this process or its cluster, such as a lack of memory, is raised instead. So is a temporary one,

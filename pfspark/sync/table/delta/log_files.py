@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any, TypeVar
+from typing import Any
 from weakref import WeakKeyDictionary
 
 from pyspark.sql import Column, DataFrame, DataFrameReader, SparkSession
@@ -20,7 +20,6 @@ from pfspark.sync.table.delta.fallbacks import try_read
 from pfspark.sync.table.delta.names import EXACT_PATHS
 from pfspark.sync.table.delta.user_table import UserTable
 
-T = TypeVar("T")
 GENERATION_EXPRESSION = "delta.generationExpression"
 IDENTITY_START, IDENTITY_STEP = "delta.identity.start", "delta.identity.step"
 _METADATA = "struct<schemaString:string>"
@@ -103,7 +102,7 @@ def path_in_log(table: UserTable, name: str) -> str:
     return f"{table.detail.location}/_delta_log/{name}"
 
 
-def attempt(table: UserTable, read: Callable[[], T]) -> T | None:
+def attempt[T](table: UserTable, read: Callable[[], T]) -> T | None:
     """Call `read`, which reads files of the table by name, and return its result, or None if it fails.
 
     After a failure, this checks whether the session may read the table's files at all. If not, later calls return None at once.

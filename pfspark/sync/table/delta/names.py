@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection
 from dataclasses import dataclass, replace
-from typing import TypeVar
 
 from pyspark.errors import PySparkException
 from pyspark.sql import DataFrame, SparkSession
@@ -17,7 +16,6 @@ from pfspark.storage.delta.quoting import identifier
 from pfspark.storage.failures import is_missing
 from pfspark.sync.table.delta.projection import Projection
 
-Result = TypeVar("Result")
 ColumnList = tuple[str, ...] | None
 """The stored form of the columns that a file lists: sorted and in lower case, or None if it has no list."""
 _VIEW = ("EXPECT_TABLE_NOT_VIEW", "DELTA_UNSUPPORTED_DESCRIBE_DETAIL_VIEW")
@@ -86,7 +84,7 @@ class TableName:
             raise _not_delta(self)
 
 
-def unless_missing(name: TableName, read: Callable[[], Result]) -> Result | None:
+def unless_missing[Result](name: TableName, read: Callable[[], Result]) -> Result | None:
     """Return the table that `read` opens, or None if there is none. Raise NotDeltaError for a view or another format.
 
     A path with files of another format counts as missing here.

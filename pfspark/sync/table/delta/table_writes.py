@@ -234,7 +234,7 @@ def _partition_conditions(table: UserTable, writes: Writes) -> list[str]:
     if not 0 < len(partitions) <= MAX_PARTITIONS:
         return []
     values = {each: sorted({row[names[each]] for row in partitions}) for each in usable}
-    return [f"({' OR '.join(f'''{column('target', name)} <=> {each}''' for each in values[name])})" for name in usable]
+    return [f"({' OR '.join(f'''{column("target", name)} <=> {each}''' for each in values[name])})" for name in usable]
 
 
 def _run_merge(spark: SparkSession, statement: str) -> None:
