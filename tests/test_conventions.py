@@ -288,6 +288,12 @@ def reads_a_table(call: ast.Call) -> bool:
     return getattr(call.args[0], "value", None) in STORED_TABLES or bool(re.search("snapshot|tables", ast.unparse(call.func)))
 
 
+def unreachable_paths_are_not_absent(module: str, tree: ast.AST) -> Iterator[str]:
+    for call in calls(tree):
+        if callee(call) in ("exists", "is_dir", "is_file") and not (call.args or call.keywords):
+            yield f"line {call.lineno} calls Path.{callee(call)}, which hides I/O errors: use pfspark.config.presence"
+
+
 CHECKS: list[Callable[[str, ast.AST], Iterator[str]]] = [
     backend_parts_stay_small,
     code_runs_on_oldest_spark,
@@ -300,6 +306,7 @@ CHECKS: list[Callable[[str, ast.AST], Iterator[str]]] = [
     only_the_choice_of_backend_asks_where_a_lake_is,
     phases_bind_each_name_once,
     rules_are_pure,
+    unreachable_paths_are_not_absent,
 ]
 
 
@@ -349,6 +356,7 @@ def test_source_follows_convention(check: Callable[[str, ast.AST], Iterator[str]
         ("pfspark.storage.tables", "from pfspark.storage.backends.local.log import LocalLog", "LocalLog: add a method"),
         ("pfspark.storage.tables", "x = locations.resolve(where, session)", "uses locations.resolve: add a method"),
         ("pfspark.replication.runner", "from os.path import isabs", "uses isabs: move the decision"),
+        ("pfspark.storage.tables", "x = lake_dir.exists()", "calls Path.exists, which hides I/O errors"),
         ("pfspark.query.state.gaps", "x = F.chr('a')", "line 1 calls F.chr: it needs Spark 4.1"),
         (
             "pfspark.storage.rounds.ledger",

@@ -8,7 +8,7 @@ import warnings
 from pathlib import Path
 from typing import cast
 
-from pfspark.config import resources
+from pfspark.config import presence, resources
 from pfspark.errors import UsageError
 
 MODULES = ("pfspark", "pfspark.lake")
@@ -56,7 +56,7 @@ def cached() -> Path:
     from pfspark.spark.runtime.installation import cache_folder
 
     target = cache_folder() / "reference" / resources.build_fingerprint()
-    if not (target / START_PAGE).is_file():
+    if not presence.is_file(target / START_PAGE):
         staging = target.with_suffix(f".{os.getpid()}")
         write(staging)
         for old in target.parent.iterdir():

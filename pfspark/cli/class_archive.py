@@ -12,6 +12,7 @@ import sys
 import tempfile
 from pathlib import Path
 
+from pfspark.config import presence
 from pfspark.errors import SparkStartError
 from pfspark.spark import session
 from pfspark.spark.runtime import installation, temp_dirs
@@ -39,7 +40,7 @@ def build() -> Path:
             )
         except subprocess.TimeoutExpired as error:
             raise SparkStartError(f"Class archiving timed out after {TIMEOUT_SECONDS} s. Spark works without it.") from error
-        if not staged.is_file():
+        if not presence.is_file(staged):
             raise SparkStartError(f"Java did not write a class archive. Spark works without it. {result.stderr.strip()[-500:]}")
         os.replace(staged, archive)
     return archive

@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from pfspark.cli import class_archive
+from pfspark.config import presence
 from pfspark.errors import LakeError, PfsparkError
 from pfspark.spark import session
 from pfspark.spark.runtime import installation, temp_dirs, tuning
@@ -82,7 +83,7 @@ def _check_jars() -> Check:
         jars = installation.jar_files()
     except PfsparkError as error:
         return Check("Delta's jars", None, str(error))
-    absent = [jar.name for jar in jars if not jar.is_file()]
+    absent = [jar.name for jar in jars if not presence.is_file(jar)]
     if absent:
         return Check("Delta's jars", None, f"missing from {jars[0].parent}: {', '.join(absent)}; downloaded when Spark starts")
     return Check("Delta's jars", True, str(jars[0].parent))
@@ -93,7 +94,7 @@ def _check_archive() -> Check:
         archive = installation.class_archive(installation.find_java())
     except PfsparkError as error:
         return Check("class archive", None, str(error))
-    if not archive.is_file():
+    if not presence.is_file(archive):
         return Check("class archive", None, "not created; run `pfspark doctor --prepare` to speed up Spark startup")
     return Check("class archive", True, str(archive))
 
@@ -107,7 +108,7 @@ def _build_archive() -> str:
 def _check_maven_folder() -> Check:
     """Check for POMs without JARs. They do not affect pfspark, but they break `spark-submit --packages`."""
     delta = Path.home() / ".m2" / "repository" / "io" / "delta"
-    orphans = [pom for pom in sorted(delta.glob("*/*/*.pom")) if not pom.with_suffix(".jar").is_file()]
+    orphans = [pom for pom in sorted(delta.glob("*/*/*.pom")) if not presence.is_file(pom.with_suffix(".jar"))]
     if orphans:
         fix = "This does not affect pfspark. If `spark-submit --packages` reports failed downloads, remove that directory."
         return Check("local Maven folder", None, f"POM without a JAR: {orphans[0].parent}", fix)

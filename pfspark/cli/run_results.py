@@ -15,6 +15,7 @@ import typer
 
 from pfspark.cli import exit_codes
 from pfspark.cli.output import screen
+from pfspark.config import presence
 from pfspark.errors import UsageError
 
 if TYPE_CHECKING:
@@ -51,7 +52,7 @@ def record_results(file: Path | None, lake: str | None) -> Iterator[Tally]:
     Raises:
         UsageError: On entry, if the file's directory does not exist.
     """
-    if file and not file.absolute().parent.is_dir():
+    if file and not presence.is_dir(file.absolute().parent):
         raise UsageError(
             f"Cannot write {str(file)!r}: directory {str(file.absolute().parent)!r} does not exist. Create it first."
         )

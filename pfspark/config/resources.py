@@ -7,6 +7,8 @@ import json
 import sys
 from pathlib import Path
 
+from pfspark.config import presence
+
 PROJECT_FILE = "pfspark.toml"
 """The name of the per-directory settings file. See `config/project.py`."""
 
@@ -15,7 +17,7 @@ def conf_folder() -> Path:
     """Return the directory of profiles, scenarios and demo mail: in the installed package, or next to it in a checkout."""
     package = Path(__file__).parents[1]
     installed = package / "conf"
-    return installed if installed.is_dir() else package.parent / "conf"
+    return installed if presence.is_dir(installed) else package.parent / "conf"
 
 
 def installed_version() -> str | None:

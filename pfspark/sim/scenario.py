@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import Any
 
 from pfspark import cntext
+from pfspark.config import presence
 from pfspark.config.files import grammar, values
 from pfspark.config.files.documents import parse_toml, text_of
 from pfspark.config.files.properties import DEFAULT_SITE
@@ -139,7 +140,7 @@ def read(paths: Iterable[Path | str], conf_folder: Path) -> list[Scenario]:
 
 
 def _files(path: Path) -> list[Path]:
-    if not path.is_dir():
+    if not presence.is_dir(path):
         return [path]
     if files := sorted(path.glob("*.toml")):
         return files

@@ -22,7 +22,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from pfspark.config import capabilities
+from pfspark.config import capabilities, presence
 from pfspark.config.process import current_umask, defer_interrupts
 from pfspark.errors import SparkStartError
 from pfspark.spark.jobs.labels import CALL_SITE
@@ -111,7 +111,7 @@ def open_session(
     temp_dir = create_temp_dir()
     settings = _settings(temp_dir, jars, small=small, lasting=lasting, memory=_heap(memory), app=app)
     archive = class_archive(java)
-    if archive_into or archive.is_file():
+    if archive_into or presence.is_file(archive):
         classes = f"ArchiveClassesAtExit={archive_into}" if archive_into else f"SharedArchiveFile={archive}"
         settings["spark.driver.extraJavaOptions"] += f' "-XX:{classes}"'
     local_dirs = os.environ.get(LOCAL_DIRS_VARIABLE) or configured.get("spark.local.dir")

@@ -12,6 +12,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import NoReturn
 
+from pfspark.config import presence
 from pfspark.errors import LakeError
 from pfspark.storage import locations
 from pfspark.storage.delta import delta_rs
@@ -42,7 +43,9 @@ def input_bytes(sizes: Iterable[int]) -> int:
 
 def table_bytes(path: str) -> int | None:
     """Return the `input_bytes` of a user's Delta table, or None if measuring it needs Spark or it has yet to be filled."""
-    measured = delta_rs.measure(table_dir, None) if (table_dir := _measurable_folder(path)) and table_dir.is_dir() else None
+    measured = (
+        delta_rs.measure(table_dir, None) if (table_dir := _measurable_folder(path)) and presence.is_dir(table_dir) else None
+    )
     return measured and (LARGE_BYTES if is_large_amount(*measured) else measured[1])
 
 

@@ -11,6 +11,7 @@ from pathlib import Path
 from pyspark.errors import PySparkException
 from pyspark.sql import SparkSession
 
+from pfspark.config import presence
 from pfspark.errors import LakeError, NoPlaceError, UsageError
 from pfspark.spark.runtime.external_session import EXTERNAL_SESSION_VARIABLES, is_classic, visible_setting
 from pfspark.spark.runtime.file_systems import files_are_local
@@ -46,7 +47,7 @@ def local_folder(where: str | os.PathLike[str]) -> Path | None:
     location = os.fspath(where)
     path = normalize_path(location)
     cluster_variables = {"HADOOP_CONF_DIR", "DATABRICKS_RUNTIME_VERSION"} & os.environ.keys()
-    if location.startswith("file:") or (Path(path).exists() and not cluster_variables):
+    if location.startswith("file:") or (presence.exists(Path(path)) and not cluster_variables):
         return Path(path).absolute()
     may_be_remote = REMOTE.match(path) or SCHEMA.fullmatch(path) or cluster_variables
     session = SparkSession.getActiveSession()
@@ -59,7 +60,10 @@ def unambiguous_local_folder(location: str) -> Path | None:
     defaults = Path(os.environ.get("SPARK_HOME", "/nowhere")) / "conf" / "spark-defaults.conf"
     path = normalize_path(location)
     is_ambiguous = (
-        spark_variables or defaults.exists() or REMOTE.match(path) or (SCHEMA.fullmatch(path) and not Path(path).exists())
+        spark_variables
+        or presence.exists(defaults)
+        or REMOTE.match(path)
+        or (SCHEMA.fullmatch(path) and not presence.exists(Path(path)))
     )
     return (
         Path(path).absolute() if location.startswith("file:") or not (is_ambiguous or SparkSession.getActiveSession()) else None
@@ -77,7 +81,7 @@ def resolve(location: str, session: Callable[[], SparkSession]) -> tuple[Path | 
     path = normalize_path(location)
     if location.startswith("file:"):
         return Path(path).absolute(), None
-    if SCHEMA.fullmatch(path) and not Path(path).exists() and is_catalog(session(), path):
+    if SCHEMA.fullmatch(path) and not presence.exists(Path(path)) and is_catalog(session(), path):
         return None, split_schema(path)
     is_local = not REMOTE.match(path) and files_are_local(session())
     if not (is_local or REMOTE.match(path) or os.path.isabs(path)):
@@ -143,7 +147,7 @@ def require_persistent(spark: SparkSession, parts: Sequence[str]) -> None:
 
 def absolute(location: str, directory: Path) -> str:
     """Make a relative directory absolute. URLs and `catalog.schema` names are kept as they are."""
-    is_schema = SCHEMA.fullmatch(location) and not (directory / location).exists()
+    is_schema = SCHEMA.fullmatch(location) and not presence.exists(directory / location)
     if is_schema or REMOTE.match(location):
         return location.rstrip("/")
     return os.path.normpath(directory / os.path.expanduser(location))

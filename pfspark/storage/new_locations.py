@@ -11,7 +11,7 @@ from pathlib import Path
 
 from pyspark.sql import SparkSession
 
-from pfspark.config import file_modes
+from pfspark.config import file_modes, presence
 from pfspark.storage import locations
 from pfspark.storage.recovery import durability
 
@@ -48,4 +48,4 @@ def create_directory(spark: SparkSession, path: str) -> None:
 
 
 def _is_in_shared_directory(directory: Path) -> bool:
-    return file_modes.shares_new_entries(next(each for each in directory.parents if each.exists()))
+    return file_modes.shares_new_entries(next(each for each in directory.parents if presence.exists(each)))

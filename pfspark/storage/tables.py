@@ -15,6 +15,7 @@ from datetime import UTC, datetime, timedelta
 
 from pyspark.sql import DataFrame
 
+from pfspark.config import presence
 from pfspark.errors import BeforeFirstRoundError, LakeError, NewerFormatError, NoLakeError, NoPlaceError, UsageError
 from pfspark.model.constants import BIGINT_LIMIT, RoundKind
 from pfspark.model.round_tokens import TEMPLATE, RoundToken
@@ -126,11 +127,11 @@ class Tables(Backend):
         If `needs_ledger` is false, the directory of any one table is enough.
         """
         lake_dir = locations.local_folder(where)
-        if lake_dir and not lake_dir.exists():
+        if lake_dir and not presence.exists(lake_dir):
             raise NoPlaceError(f"{lake_dir} is not a lake: the directory does not exist. Create a lake with `pfspark init`.")
-        if lake_dir and needs_ledger and not (lake_dir / LEDGER / "_delta_log").is_dir():
+        if lake_dir and needs_ledger and not presence.is_dir(lake_dir / LEDGER / "_delta_log"):
             raise NoLakeError(f"{lake_dir} is not a lake: it has no ledger. Create a lake with `pfspark init`.")
-        if lake_dir and not any((lake_dir / name).is_dir() for name in TABLES):
+        if lake_dir and not any(presence.is_dir(lake_dir / name) for name in TABLES):
             raise NoLakeError(f"{lake_dir} is not a lake: it contains no pfspark tables. Create a lake with `pfspark init`.")
 
     def snapshot(self, as_of: AsOf = None, org: str | None = None) -> Snapshot:
@@ -168,7 +169,7 @@ class Tables(Backend):
         paths, highest_format = self.log_checks.ledger_files()
         self._require_format(highest_format)
         for path in paths:
-            if not path.exists():
+            if not presence.exists(path):
                 raise damage_error(LEDGER, self.where, path.name)
 
     def _require_format(self, number: int) -> None:

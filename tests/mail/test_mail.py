@@ -584,8 +584,8 @@ def test_existing_target_is_never_overwritten(tmp_path):
         (write_eml, "to empty", "Not a directory"),
         (write_eml, "to empty/", "Not a directory"),
         (write_eml, "to empty/.", "Not a directory"),
-        (write_eml, "no\0name", "null byte"),
-        (write_mbox, "no\0name", "null byte"),
+        (write_eml, "no\0name", "embedded null"),
+        (write_mbox, "no\0name", "embedded null"),
     ]:
         with pytest.raises(MailError, match=message) as error:
             write([Message("a", None, HEADERS)], f"{tmp_path}/{name}")

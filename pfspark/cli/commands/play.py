@@ -14,6 +14,7 @@ import typer
 
 from pfspark.cli import options
 from pfspark.cli.output import progress, screen
+from pfspark.config import presence
 from pfspark.errors import UsageError, ViolationError
 from pfspark.model.units import counted, did_you_mean, parse_time, show_duration
 
@@ -84,7 +85,7 @@ def _resolve_scenario(file: str) -> str:
 
     An existing file takes precedence. Built-in names contain only lowercase letters, digits and underscores.
     """
-    if not re.fullmatch("[a-z0-9_]+", file) or Path(file).exists():
+    if not re.fullmatch("[a-z0-9_]+", file) or presence.exists(Path(file)):
         return file
     builtin = {path.stem: str(path) for path in _builtin_paths()}
     if file not in builtin:

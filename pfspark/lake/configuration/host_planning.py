@@ -9,6 +9,7 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from pfspark.config import presence
 from pfspark.config.policy import DEFAULT_PROFILE, HOSTS_PROFILE
 from pfspark.errors import RefusedError, UsageError
 from pfspark.model.units import did_you_mean
@@ -80,7 +81,7 @@ class Hosting:
 def directory_of(source: Document, file: str) -> Path:
     """Return the directory against which relative lake locations are resolved: that of the file, if there is one."""
     path = Path(file if isinstance(source, Mapping) else source)
-    return path.absolute().parent if path.is_file() else Path.cwd()
+    return path.absolute().parent if presence.is_file(path) else Path.cwd()
 
 
 def with_retirement(declared: OrganizationSpec, stores: Mapping[str, Row]) -> OrganizationSpec:

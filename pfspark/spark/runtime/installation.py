@@ -13,6 +13,7 @@ from importlib.util import find_spec
 from pathlib import Path
 from typing import NamedTuple
 
+from pfspark.config import presence
 from pfspark.errors import SparkStartError
 
 MIN_SPARK_VERSION = 4
@@ -79,7 +80,7 @@ def delta_jars(java: Path) -> list[Path]:
     """
     jars = jar_files()
     for jar in jars:
-        if not jar.is_file():
+        if not presence.is_file(jar):
             _fetch(jar, java)
     return jars
 
@@ -118,7 +119,7 @@ def spark_home() -> Path:
     import pyspark
 
     home = Path(os.environ.get("SPARK_HOME") or Path(pyspark.__file__).parent)
-    if not os.environ.get("SPARK_HOME") and not (home / "jars").is_dir():
+    if not os.environ.get("SPARK_HOME") and not presence.is_dir(home / "jars"):
         raise SparkStartError(
             "The installed pyspark is a Spark Connect client and cannot start Spark. Set SPARK_REMOTE, or create a session "
             "first, for example with DatabricksSession.builder.getOrCreate()."

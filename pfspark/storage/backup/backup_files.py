@@ -20,7 +20,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import NamedTuple
 
-from pfspark.config import file_modes
+from pfspark.config import file_modes, presence
 from pfspark.errors import LakeError
 from pfspark.model.schemas import OPTIONAL_TABLES
 from pfspark.storage.delta.delta_log import LAST_CHECKPOINT, LOG, SYNCED, Log, hinted_checkpoint, list_names, read_commit, size_of
@@ -61,7 +61,7 @@ class FileCopy:
 
     def prepare(self) -> bool:
         """Create the target as a new lake. Return False unless it is empty, or holds a complete or an interrupted backup."""
-        names = {*os.listdir(self.target)} if self.target.exists() else set()
+        names = {*os.listdir(self.target)} if presence.exists(self.target) else set()
         if names & {BACKUP, BACKUP_STAGED, BACKUP_READY}:
             return True
         if names - {WRITER_LOCK, APPEND_LOCK, "lost+found"}:
@@ -94,7 +94,7 @@ class FileCopy:
     def remove_table(self, name: str) -> None:
         """Remove an optional table from the target in one step. `write` deletes its files."""
         durability.make_directory(staged := self.target / BACKUP_STAGED)
-        if (self.target / name).exists():
+        if presence.exists(self.target / name):
             shutil.rmtree(staged / name, ignore_errors=True)
             (self.target / name).rename(staged / name)
             durability.flush([self.target])
@@ -133,14 +133,14 @@ def stage(source: Path, target: Path, manifest: Manifest) -> list[int]:
     staged = target / BACKUP_STAGED
     durability.make_directory(staged)
     for entry in staged.iterdir():
-        shutil.rmtree(entry) if entry.is_dir() else entry.unlink()
+        shutil.rmtree(entry) if presence.is_dir(entry) else entry.unlink()
     sizes = []
     for name, version in manifest.versions.items():
         log = Log.reaching(source / name, version)
         needed = log.data_files(version)
         log_files, data_files = _log_candidates(log, target / name, version), _data_candidates(log, target / name, version)
         # Data files without a log would keep the previous backup, if it is used as a lake, from creating the table.
-        data_root = staged if name in OPTIONAL_TABLES and not (target / name).exists() else target
+        data_root = staged if name in OPTIONAL_TABLES and not presence.exists(target / name) else target
         for root, files in ((staged, log_files), (data_root, sorted({*data_files, *needed}))):
             # Files never change, so a longer one in the target is the better copy.
             new = [each for each in files if (size_of(source / name / each) or 0) > (size_of(target / name / each) or 0)]
@@ -183,7 +183,7 @@ def _data_files(table: Path) -> set[str]:
 def _stage_hint(log: Log, version: int, staged: Path) -> None:
     """Copy `LAST_CHECKPOINT` if it names the backup's last checkpoint, so that reads need not examine the whole log."""
     hint, copy = Path(LOG, LAST_CHECKPOINT), staged / log.table.name
-    if (log.table / hint).exists() and _copy(log.table / hint, copy / hint, staged):
+    if presence.exists(log.table / hint) and _copy(log.table / hint, copy / hint, staged):
         if hinted_checkpoint(copy) != log.checkpoint_before(version):
             (copy / hint).unlink()
         durability.flush([copy / LOG, copy])
@@ -213,12 +213,12 @@ def commit(target: Path) -> None:
 def publish(target: Path) -> None:
     """Move the log files of a committed backup into place, if there are any. The ledger comes last."""
     ready = target / BACKUP_READY
-    if not ready.exists():
+    if not presence.exists(ready):
         return
     with append_lock(target):
         if manifest := read_manifest(ready):
             for name in sorted(manifest.versions, key=lambda name: name == LEDGER):
-                if not (target / name).exists() and (ready / name).exists():
+                if not presence.exists(target / name) and presence.exists(ready / name):
                     (ready / name).rename(target / name)
                 (target / name / LOG).mkdir(parents=True, exist_ok=True)
                 for path in sorted((ready / name / LOG).glob("*")):

@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 from pathlib import Path
 
-from pfspark.config import file_modes
+from pfspark.config import file_modes, presence
 from pfspark.storage.backends.backend import Backend
 
 logger = logging.getLogger(__name__)
@@ -32,7 +32,7 @@ def restrict_backup(source: Backend, target: Backend, *, is_new: bool = False) -
 
 def prepare_file(source: Backend, file: Path) -> None:
     """Create a file that only its owner can read, or restrict an existing one to the users of the lake."""
-    if not file.exists():
+    if not presence.exists(file):
         file.touch(0o600)
-    if file.is_file():  # a pipe or a terminal is no copy
+    if presence.is_file(file):  # a pipe or a terminal is no copy
         file_modes.restrict_or_warn(file, source.access.permitted_bits(file))

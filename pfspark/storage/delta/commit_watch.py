@@ -17,6 +17,7 @@ from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import BinaryIO
 
+from pfspark.config import presence
 from pfspark.errors import LakeError
 from pfspark.storage.delta import directory_events
 from pfspark.storage.delta.directory_events import Event, Kind
@@ -125,9 +126,9 @@ class CommitWatch:
         deadline = time.monotonic() + RIVAL_WAIT_S
         for name in os.listdir(self._log):
             if (staged := _TO_RENAME.fullmatch(name)) and staged[1] in self._arrivals:
-                while (self._log / name).exists() and time.monotonic() < deadline:
+                while presence.exists(self._log / name) and time.monotonic() < deadline:
                     time.sleep(_POLL_S)
-                if (self._log / name).exists():  # so that the table stays readable if it does, and the next pass can tell
+                if presence.exists(self._log / name):  # so that the table stays readable if it does, and the next pass can tell
                     checksum_of(self._log / staged[1]).unlink(missing_ok=True)
 
     def _finish(self) -> None:

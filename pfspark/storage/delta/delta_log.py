@@ -19,6 +19,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple
 from urllib.parse import unquote
 
+from pfspark.config import presence
 from pfspark.storage.delta.fallback import attempt
 from pfspark.storage.sidecars.locks import UNKNOWN_VERSION
 
@@ -232,7 +233,7 @@ def size_of(path: Path) -> int | None:
 
 def is_complete_parquet(path: Path) -> bool:
     """Return whether a file ends like a Parquet file."""
-    if (size_of(path) or 0) < len(b"PAR1....PAR1") or not path.is_file():
+    if (size_of(path) or 0) < len(b"PAR1....PAR1") or not presence.is_file(path):
         return False
     with path.open("rb") as file:
         file.seek(-4, os.SEEK_END)

@@ -21,6 +21,7 @@ from typing import TYPE_CHECKING, Any, Literal
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from pfspark.config import presence
 from pfspark.spark.data import limits
 from pfspark.storage.delta import bloom_filters, delta_log, statistics
 from pfspark.storage.delta.delta_rs_cache import open_plain, open_table
@@ -381,7 +382,7 @@ def _after_commit(table_dir: Path, table: DeltaTable) -> None:
 
 def _checkpoint(table_dir: Path, table: DeltaTable) -> None:
     """Write a checkpoint unless there is one. Writing it again would replace a synced file with one that is not."""
-    if (table_dir / "_delta_log" / f"{table.version():020}.checkpoint.parquet").exists():
+    if presence.exists(table_dir / "_delta_log" / f"{table.version():020}.checkpoint.parquet"):
         return
     # delta-rs replaces `_last_checkpoint` but not Hadoop's checksum of it. On a mismatch, Spark retries for three seconds.
     (table_dir / "_delta_log" / "._last_checkpoint.crc").unlink(missing_ok=True)
@@ -478,7 +479,7 @@ def appended_files(table_dir: Path, first: int, last: int) -> list[str] | None:
         return None
     new = sorted({*after} - {*before})
     # A file in a subdirectory belongs to a partition, whose values it does not contain.
-    return [file.name for file in new] if all(file.parent == table_dir and file.is_file() for file in new) else None
+    return [file.name for file in new] if all(file.parent == table_dir and presence.is_file(file) for file in new) else None
 
 
 def create(

@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pyarrow as pa
 
+from pfspark.config import presence
 from pfspark.spark.data.conversion import arrow_schema_of, schema_of
 from pfspark.spark.data.relation import Relation
 from pfspark.storage.backends.backend import Backend
@@ -52,7 +53,7 @@ def _drop(lake: Path, files: Sequence[Path]) -> None:
     """Move the files aside and commit their removal. If this is interrupted, the next repair finds them missing."""
     table_dir = lake / "content"
     with append_lock(lake):
-        for path in filter(Path.exists, files):
+        for path in filter(presence.exists, files):
             (table_dir / DAMAGED).mkdir(exist_ok=True)  # Delta's VACUUM skips names that start with an underscore
             path.rename(table_dir / DAMAGED / path.name)
         log_files.write_repair_commit(table_dir, Log(table_dir).latest + 1, (str(path.relative_to(table_dir)) for path in files))

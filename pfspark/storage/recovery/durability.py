@@ -15,6 +15,7 @@ from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
 
+from pfspark.config import presence
 from pfspark.config.process import is_switched_on
 from pfspark.errors import LakeError
 from pfspark.storage.delta.delta_log import LAST_CHECKPOINT, LOG, SYNCED, Log, commit_name, synced_version
@@ -75,7 +76,7 @@ def sync_if_behind(table: Path) -> None:
     if not is_enabled():
         return
     version = synced_version(table)
-    if version < 0 or not (table / commit_name(version)).exists() or (table / commit_name(version + 1)).exists():
+    if version < 0 or not presence.exists(table / commit_name(version)) or presence.exists(table / commit_name(version + 1)):
         sync_table(table)
 
 
@@ -93,7 +94,7 @@ def record_synced(table: Path, version: int) -> None:
 
 def make_directory(path: Path, mode: int = 0o777) -> None:
     """Create a directory with its missing parents, and sync their entries. The `mode` does not apply to the parents."""
-    missing = [each for each in (path, *path.parents) if not each.exists()]
+    missing = [each for each in (path, *path.parents) if not presence.exists(each)]
     path.mkdir(mode, parents=True, exist_ok=True)
     flush(each.parent for each in missing)
 

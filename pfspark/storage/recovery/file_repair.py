@@ -19,6 +19,7 @@ from tempfile import TemporaryDirectory
 import pyarrow as pa
 import pyarrow.parquet as pq
 
+from pfspark.config import presence
 from pfspark.spark.data.conversion import arrow_schema_of
 from pfspark.storage.delta import delta_rs
 from pfspark.storage.delta.delta_log import LOG, SYNCED, Log, commit_name, size_of
@@ -179,7 +180,7 @@ def rehearsal(lake: Path, repair: FileRepair) -> Iterator[Path]:
     with TemporaryDirectory(dir=lake / SCRATCH) as directory:
         copy = Path(directory)
         for name in (LEDGER, *ROUND_TABLES, *USER_TABLES):
-            if (lake / name).is_dir():
+            if presence.is_dir(lake / name):
                 shutil.copytree(lake / name, copy / name, copy_function=os.symlink, ignore=shutil.ignore_patterns(SYNCED))
         apply(copy, repair)
         yield copy

@@ -13,6 +13,7 @@ from itertools import takewhile
 from pathlib import Path
 from urllib.parse import quote
 
+from pfspark.config import presence
 from pfspark.storage.delta.delta_log import LAST_CHECKPOINT, LOG, SYNCED, Log, commit_name, is_complete_parquet, list_names
 from pfspark.storage.recovery import durability
 from pfspark.storage.sidecars.sidecar_files import DAMAGED
@@ -32,7 +33,7 @@ def set_aside(table: Path, paths: Iterable[Path]) -> None:
     """Move files of a table, with their checksums, to a new directory under `DAMAGED` in the lake."""
     directory = table.parent / DAMAGED / f"{datetime.now(UTC):%Y%m%dT%H%M%S.%f}-{table.name}"
     for path in (each for file in paths for each in (file, durability.checksum_of(file))):
-        if path.exists():
+        if presence.exists(path):
             directory.mkdir(parents=True, exist_ok=True)
             path.rename(directory / path.name)
     durability.flush([directory, directory.parent, table.parent, table / LOG, table])

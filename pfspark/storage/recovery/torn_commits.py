@@ -10,6 +10,7 @@ import logging
 from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 
+from pfspark.config import presence
 from pfspark.errors import LakeError
 from pfspark.model.schemas import OPTIONAL_TABLES
 from pfspark.storage.delta.delta_log import LAST_CHECKPOINT, LOG, Log, commit_name, is_complete_parquet, size_of
@@ -84,9 +85,9 @@ def _torn_derived_files(log: Log) -> Iterator[Path]:
     checkpoint, hint = log.checkpoint_before(log.latest), log.table / LOG / LAST_CHECKPOINT
     parts = log.checkpoints.get(checkpoint, [])
     is_complete = all(map(is_complete_parquet, parts))
-    if not is_complete and all((log.table / commit_name(each)).exists() for each in (max(checkpoint - 1, 0), checkpoint)):
+    if not is_complete and all(presence.exists(log.table / commit_name(each)) for each in (max(checkpoint - 1, 0), checkpoint)):
         yield from (hint, *parts)
-    elif is_complete and hint.exists() and (_json_object(hint) or {}).get("version") not in log.checkpoints:
+    elif is_complete and presence.exists(hint) and (_json_object(hint) or {}).get("version") not in log.checkpoints:
         yield hint
     files = [*parts, hint]
     if log.latest > log.synced and (commit := log.commit(log.latest)):

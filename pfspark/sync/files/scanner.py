@@ -113,7 +113,7 @@ class Scanner:
                 for entry in entries:
                     name = item_name(entry.name)
                     if paths.is_system_name(name):
-                        if entry.name == MARKER and directory != ROOT and entry.is_file():
+                        if entry.name == MARKER and directory != ROOT and entry.is_file(follow_symlinks=True):
                             return Scan(is_mount_point, is_other_root=True)
                         if paths.is_temporary(name):
                             scan.leftovers.add(entry.name)

@@ -13,6 +13,7 @@ from urllib.parse import unquote
 from pyspark.errors import PySparkException
 from pyspark.sql import SparkSession
 
+from pfspark.config import presence
 from pfspark.errors import LakeError, UsageError
 from pfspark.model.paths import escape_name
 from pfspark.model.schemas import OPTIONAL_TABLES, TABLES
@@ -119,7 +120,7 @@ def list_names(spark: SparkSession, schema: Schema) -> list[str] | None:
                 listed = spark.sql(f"SHOW TABLES IN {identifier(*schema.parts)}").collect()
                 return sorted(row["tableName"] for row in listed if not row["isTemporary"])
             if directory := locations.listable_directory(spark, schema.path):
-                return sorted(each.name for each in directory.iterdir() if each.is_dir())
+                return sorted(each.name for each in directory.iterdir() if presence.is_dir(each))
             return _directories_with_logs(spark, schema.path)
     except FileNotFoundError:
         return None

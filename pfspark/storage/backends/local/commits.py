@@ -7,6 +7,7 @@ import os
 from collections.abc import Iterable, Iterator
 from contextlib import AbstractContextManager
 
+from pfspark.config import presence
 from pfspark.errors import LakeError
 from pfspark.storage.backends.local.location import DirectoryLocation
 from pfspark.storage.backends.spark.commits import Commits, Hook
@@ -36,7 +37,7 @@ class LocalCommits(Commits):
     def cleaning_up(self, name: str) -> Iterator[None]:
         """Delete the uncommitted files of a failed append to a user table. The caller must hold its `lock`."""
         table_dir = self._path / name
-        if name in ROUND_TABLES or not (table_dir / delta_log.LOG).is_dir():
+        if name in ROUND_TABLES or not presence.is_dir(table_dir / delta_log.LOG):
             yield
             return
         version, before = self._log.version(name), delta_log.last_modified(table_dir)

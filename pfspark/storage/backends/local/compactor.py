@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pyarrow.compute as pc
 
+from pfspark.config import presence
 from pfspark.spark.data import limits
 from pfspark.storage.backends.local.location import DirectoryLocation
 from pfspark.storage.backends.spark.commits import Commits
@@ -55,7 +56,7 @@ class LocalCompactor(SparkCompactor):
         if (table_dir := self._directory.delta_rs_path(LEDGER)) and _has_many_files(table_dir):
             with self._directory.threads() as threads:
                 folders = [table_dir.parent / name for name in (LEDGER, *ROUND_TABLES, "content")]
-                list(threads.map(self._compact, filter(Path.is_dir, folders)))  # older formats have fewer tables
+                list(threads.map(self._compact, filter(presence.is_dir, folders)))  # older formats have fewer tables
 
     def compact_by_round(self, round: int) -> None:
         """Do nothing, because `compact_by_file_count` compacts the ledger."""

@@ -7,7 +7,7 @@ import shutil
 from collections.abc import Callable, Iterable, Mapping
 from pathlib import Path
 
-from pfspark.config import file_modes
+from pfspark.config import file_modes, presence
 from pfspark.errors import LakeError
 from pfspark.model.schemas import TABLES
 from pfspark.storage import disk_space
@@ -66,20 +66,20 @@ class LocalFiles(Files):
     def make_room(self, name: str) -> Occupancy:
         """Remove a directory that has neither a commit nor data, and return what then has its name."""
         _clear_half_created(table_dir := self._path / name)
-        if not table_dir.exists():
+        if not presence.exists(table_dir):
             return Occupancy.FREE
-        return Occupancy.UNKNOWN if (table_dir / LOG).is_dir() else Occupancy.OTHER_DATA
+        return Occupancy.UNKNOWN if presence.is_dir(table_dir / LOG) else Occupancy.OTHER_DATA
 
     def occupancy(self, name: str) -> Occupancy:
         """Return what has the name of a table. A directory that has neither a commit nor data is free."""
         if delta_log.latest_version(table_dir := self._path / name) is not None:
             return Occupancy.UNKNOWN
-        files = (each for each in table_dir.rglob("*") if each.parent.name != LOG and not each.is_dir())
-        return Occupancy.OTHER_DATA if table_dir.is_file() or any(files) else Occupancy.FREE
+        files = (each for each in table_dir.rglob("*") if each.parent.name != LOG and not presence.is_dir(each))
+        return Occupancy.OTHER_DATA if presence.is_file(table_dir) or any(files) else Occupancy.FREE
 
     def lacks(self, name: str) -> bool:
         """Return whether the directory has no entry of this name."""
-        return not (self._path / name).exists()
+        return not presence.exists(self._path / name)
 
     def shortage(self, size: int) -> str | None:
         """Explain why bodies of this size do not fit on the lake's disk together with its reserve, or return None."""
@@ -125,8 +125,8 @@ def _clear_half_created(table_dir: Path) -> None:
     """Remove a table directory that has neither a commit nor data. delta-rs stages a commit as `NAME.json#N`."""
     if delta_log.synced_version(table_dir) >= 0:  # saves listing a table that is in use
         return
-    files = (file for file in table_dir.rglob("*") if not file.is_dir())
-    if table_dir.is_dir() and all(
+    files = (file for file in table_dir.rglob("*") if not presence.is_dir(file))
+    if presence.is_dir(table_dir) and all(
         file.parent.name == LOG and (delta_log.is_ignorable(file) or "#" in file.suffix) for file in files
     ):
         shutil.rmtree(table_dir)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 
+from pfspark.config import presence
 from pfspark.model.schemas import OPTIONAL_TABLES, TABLES
 from pfspark.storage.backends.local.location import DirectoryLocation
 from pfspark.storage.backends.spark.log import LogChecks, SparkLog
@@ -42,7 +43,7 @@ class LocalRecovery(Recovery):
 
         This must not touch unrelated data, because a shallow clone would count as incomplete. A lake is left alone too.
         """
-        if not (self._path / LEDGER).exists():
+        if not presence.exists(self._path / LEDGER):
             torn_commits.discard(self._path, [name for name in names if synced_version(self._path / name) >= 0])
 
     def damage_before_round(self, row: LedgerRow) -> Sequence[Damage]:

@@ -7,6 +7,7 @@ from collections.abc import Mapping
 
 import pyarrow as pa
 
+from pfspark.config import presence
 from pfspark.model.schemas import STORED_TABLES
 from pfspark.spark.data.conversion import arrow_schema_of
 from pfspark.storage.backends.local.location import DirectoryLocation
@@ -53,7 +54,7 @@ class LocalWriter(SparkWriter):
 
     def try_create(self, name: str, properties: Mapping[str, str]) -> bool:
         """Create an empty table of the lake with delta-rs. Return False if its directory exists, or if Spark is required."""
-        if (table_dir := self._location.delta_rs_path(name)) is None or table_dir.exists():
+        if (table_dir := self._location.delta_rs_path(name)) is None or presence.exists(table_dir):
             return False
         table = STORED_TABLES[name]
         comments = {each.name: each.description for each in table.columns}

@@ -60,5 +60,5 @@ class SchemaAccess(Access):
 
 def table_directories(root: Path) -> list[Path]:
     """Return the subdirectories that hold tables of a lake."""
-    # Unlike Path.is_dir, this accepts a directory that only a Spark server can enter.
+    # Unlike `presence.is_dir`, this accepts a directory that only a Spark server can enter.
     return [root / name for name in STORED_TABLES if os.path.isdir(root / name / LOG)]

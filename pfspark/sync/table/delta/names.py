@@ -9,6 +9,7 @@ from pyspark.errors import PySparkException
 from pyspark.sql import DataFrame, SparkSession
 from pyspark.sql.types import StructType
 
+from pfspark.config import presence
 from pfspark.errors import UsageError
 from pfspark.spark.runtime.quiet_logging import suppress_error_logs
 from pfspark.storage import locations
@@ -66,7 +67,7 @@ class TableName:
         if self.path is None:
             return spark.catalog.databaseExists(identifier(*locations.split_schema(self.sql)[:-1]))
         directory = locations.listable_directory(spark, self.path)
-        return directory is None or directory.parent.exists()
+        return directory is None or presence.exists(directory.parent)
 
     def require_no_files(self, spark: SparkSession) -> None:
         """Raise NotDeltaError if the path of a missing table has files. In a table created there, VACUUM would delete them."""

@@ -1,0 +1,26 @@
+"""A path that cannot be reached is not taken for absent."""
+
+import errno
+
+import pytest
+
+from pfspark.config import presence
+
+QUESTIONS = (presence.exists, presence.is_dir, presence.is_file)
+
+
+def test_kinds_of_path(tmp_path):
+    (tmp_path / "file").touch()
+    (tmp_path / "loop").symlink_to("loop")
+    (tmp_path / "link").symlink_to("file")
+    answers = {name: [ask(tmp_path / name) for ask in QUESTIONS] for name in (".", "link")}
+    assert answers == {".": [True, True, False], "link": [True, False, True]}
+    assert not any(ask(tmp_path / name) for ask in QUESTIONS for name in ("none", "file/below", "loop", "no\0name"))
+
+
+@pytest.mark.data_loss
+@pytest.mark.parametrize("ask", QUESTIONS)
+def test_failure_is_not_absence(ask, tmp_path):
+    with pytest.raises(OSError) as error:
+        ask(tmp_path / ("x" * 300))
+    assert error.value.errno == errno.ENAMETOOLONG
