@@ -434,4 +434,4 @@ def test_new_list_keeps_a_column_that_was_never_sent_and_follows_the_switched_wr
 def test_local_time_partition_counts_for_the_check_of_the_time_zone(hosts, spark):
     eu, _ = hosts
     eu["t"].sql("CREATE TABLE $t (id INT, v STRING, at TIMESTAMP) USING delta PARTITIONED BY (at)")
-    assert TableView.find(spark, TableName("t", eu["t"].name, str(eu["t"].path)).with_columns(["id", "v"])).has_time_partitions
+    assert TableView.find(spark, TableName("t", eu["t"].name, str(eu["t"].path)).with_columns(["id", "v"])).time_partitions

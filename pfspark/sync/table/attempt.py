@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, replace
 from typing import NamedTuple
 
+from pfspark.errors import RefusedError
 from pfspark.sync.control.options import Options
 from pfspark.sync.table.delta.history import Commit
 from pfspark.sync.table.request import Request
@@ -27,6 +28,7 @@ class Attempt:
         only_appends: Whether an earlier attempt has found that Delta aborts every MERGE.
         measures_rows: Whether an earlier attempt has found a row that is too large to be sent.
         keeps_layout: Whether the table has refused to drop the parts of its layout that its source has dropped.
+        unfit_expression: The refusal of an earlier attempt by a generated column, if this one is to make the column plain.
         unedited_copy: Set if the table is only a copy from a folder that this one has superseded.
     """
 
@@ -36,6 +38,7 @@ class Attempt:
     only_appends: bool = False
     measures_rows: bool = False
     keeps_layout: bool = False
+    unfit_expression: RefusedError | None = None
     unedited_copy: UneditedCopy | None = None
 
     @staticmethod
@@ -56,7 +59,9 @@ class Attempt:
         return replace(self, options=replace(self.options, reseed=True, is_requested=True))
 
     def checking_write(self) -> Attempt:
-        """Return the attempt that follows a write with an unexpected result. It must not repeat a reset or a refill."""
+        """Return the attempt that follows a write with an unexpected result. It must not replace or merge the table again."""
+        if self.unfit_expression:
+            return replace(self, unfit_expression=None)
         if self.options.reset:  # nor may it delete what the reset has spared
             return replace(self, options=replace(self.options, reset=False, delete=False))
         return replace(self, options=replace(self.options, refill=False, direction="receive")) if self.options.refill else self

@@ -27,7 +27,7 @@ from pfspark.sync.table.comparing.reviews import Review, Write, standing_review,
 from pfspark.sync.table.comparing.values import compose_rows
 from pfspark.sync.table.comparing.write_limits import leave_out_changes, leave_out_unfit_rows
 from pfspark.sync.table.delta.layouts import Layout
-from pfspark.sync.table.life import Action, Change, interventions, key_choice
+from pfspark.sync.table.life import Action, Change, interventions, key_choice, partition_times
 from pfspark.sync.table.life.observation import Observation
 from pfspark.sync.table.life.reseeding import enter_generation
 from pfspark.sync.table.life.ruling import Ruling, rule_on_table
@@ -54,12 +54,18 @@ def for_table(observed: Observation, holds: Holds, unequal_basis: str) -> Task |
         return partial(tasks.intervene, ruling)
     if state := _state_to_complete(ruling):
         return partial(tasks.complete_write, observed, state)
-    observed = enter_generation(ruling.observed, ruling.action)
+    observed = enter_generation(ruling.observed, _action(ruling))
     if observed.action is Action.SYNCHRONIZE:
         key_choice.warn_about_other_key(observed)
         if fork := withdrawal.own_fork(observed):
             return _during_fork(observed, fork, holds)
     return _for_exchange(observed, holds)
+
+
+def _action(ruling: Ruling) -> Action:
+    """Return the action of a ruling, or REPLACE for an otherwise ordinary copy that must lose a generated column."""
+    is_ordinary = ruling.action is Action.SYNCHRONIZE and ruling.facts.change is Change.NONE
+    return Action.REPLACE if is_ordinary and ruling.observed.attempt.unfit_expression else ruling.action
 
 
 def _during_fork(observed: Observation, fork: Fork, holds: Holds) -> Task | Plan:
@@ -86,6 +92,7 @@ def _for_exchange(observed: Observation, holds: Holds) -> Task | Plan:
         return partial(tasks.report, [])
     if not has_work(plan := make_plan(observed, classified), holds):
         return partial(tasks.repeat_result, plan)
+    partition_times.require_zones(observed)
     return partial(tasks.stop_write, plan, review) if (review := standing_review(plan, holds)) else plan
 
 
@@ -117,7 +124,9 @@ def _for_decisions(plan: Plan, decisions: Decisions, holds: Holds) -> Task:
     # There is an `outdated_table` if the whole table is to be overwritten with the replicated rows.
     replacement = plan_replacement(observed, decisions) if observed.outdated_table else None
     require_kept_local_values(plan, decisions, replacement)
-    if review := _review(plan, decisions, replacement, holds):
+    review = _review(plan, decisions, replacement, holds)
+    unfit_parts.require_lossless(plan, decisions, review)
+    if review:
         return partial(tasks.stop_write, plan, review)
     if not (replacement and replacement.keeps_rows):
         replacement = replacement and unfit_parts.fit_replacement(plan, decisions, composed, replacement)

@@ -22,7 +22,7 @@ from pfspark.sync.table.life.observation import Observation, observe
 from pfspark.sync.table.notices import Notice
 from pfspark.sync.table.planning.plan import Plan
 from pfspark.sync.table.supervisor import Supervisor
-from pfspark.sync.table.tasks import Next
+from pfspark.sync.table.tasks import Next, ReplacementNeededError
 
 logger = logging.getLogger(__name__)
 
@@ -66,6 +66,11 @@ def run_pass(attempt: Attempt, supervisor: Supervisor, observed: Observation | N
         except OversizedRowError:
             logger.info("Measuring the rows of %s, because one is too large to be sent", shown)
             attempt = replace(attempt, measures_rows=True)
+        except ReplacementNeededError as error:
+            logger.info("Replacing %s, because a generated column refuses the rows of other sites", shown)
+            if attempt.options.sends:  # the replicated rows must include this table's edits
+                _only_send(attempt, supervisor)
+            attempt = replace(attempt, unfit_expression=error.refusal)
         except _WriteRefusedError as error:
             logger.info("Only sending the edits of %s, because it refuses those of other sites", shown)
             _only_send(attempt, supervisor)

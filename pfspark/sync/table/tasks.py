@@ -16,7 +16,7 @@ from pfspark.sync.table.applying.exchange import Exchange, carry_out
 from pfspark.sync.table.applying.next_state import next_state
 from pfspark.sync.table.applying.withdrawal import Withdrawal
 from pfspark.sync.table.comparing.reviews import Review, Write, basis_of
-from pfspark.sync.table.delta.constraints import Violation
+from pfspark.sync.table.delta.constraints import UnfitExpressionError, Violation
 from pfspark.sync.table.delta.creation import create_empty
 from pfspark.sync.table.delta.layout_changes import LayoutChange
 from pfspark.sync.table.delta.layouts import Layout
@@ -45,6 +45,13 @@ class Next(Enum):
     """The table keeps a part of its layout that its source has dropped. Another attempt writes the rows all the same."""
     ONLY_SENDING = auto()
     """The incoming changes are held. Another attempt sends the table's edits all the same."""
+
+
+class ReplacementNeededError(Exception):
+    """A generated column of a copy has refused the rows. Another attempt replaces the table, which makes the column plain."""
+
+    def __init__(self, refusal: UnfitExpressionError) -> None:
+        self.refusal = refusal
 
 
 Task = Callable[[Supervisor], Next]
@@ -160,7 +167,12 @@ def exchange_rows(exchange: Exchange, supervisor: Supervisor) -> Next:
     returned_notices = [*reporting.returned_rows(decisions, observed, plan.situation)]
     if observed.options.dry_run:
         log.counts.update(pulled=totals.sent_rows, deleted=totals.sent_deletions)
-    confirmed = state if observed.options.dry_run else carry_out(exchange, state, supervisor)
+    try:
+        confirmed = state if observed.options.dry_run else carry_out(exchange, state, supervisor)
+    except UnfitExpressionError as error:
+        if unfit_parts.may_make_plain(plan, error.constraint, held):
+            raise ReplacementNeededError(error) from error
+        raise
     # If a replacement finds the right rows in the table already, they count as known instead of written.
     kept_rows = totals.written if replacement and replacement.keeps_rows else 0
     log.counts.update(pushed=totals.written - kept_rows, expunged=totals.removed)

@@ -12,16 +12,21 @@ from dataclasses import replace
 
 from pyspark.sql import DataFrame
 
+from pfspark.rules.row_decisions import Situation
 from pfspark.spark.data.relation import Relation
 from pfspark.sync.table.change_sets.batches import open_batches
 from pfspark.sync.table.comparing.decisions import Decisions
+from pfspark.sync.table.comparing.deletion_limit import Held
 from pfspark.sync.table.comparing.replacement import Replacement
+from pfspark.sync.table.comparing.reviews import Review
 from pfspark.sync.table.comparing.values import readable_decisions, rows_to_write
 from pfspark.sync.table.delta import constraints, layouts, schema_changes
 from pfspark.sync.table.delta.constraints import Constraint, Violation, describe_unfit
 from pfspark.sync.table.delta.layouts import Layout
 from pfspark.sync.table.delta.view import TableView
+from pfspark.sync.table.life import Loss
 from pfspark.sync.table.notices import Notice, PassLog
+from pfspark.sync.table.planning.obstacles import find_incomplete_folder
 from pfspark.sync.table.planning.plan import Plan, is_created_by_sync
 from pfspark.sync.table.remedies import describe_table
 from pfspark.sync.table.rows.packed_rows import PackedRows
@@ -87,6 +92,29 @@ def drop_constraints(table: TableView, unfit: Iterable[Violation], log: PassLog)
         failure = f"refuses the rows of other sites, and must do without {describe_unfit(each)}. That has failed"
         schema_changes.alter(table, [f"ALTER TABLE {table.name.sql} {each.constraint.removal}"], failure)
         log.report(Notice(f"it goes on without {describe_unfit(each)}", describe_table(table.name.sql)))
+
+
+def may_make_plain(plan: Plan, constraint: Constraint, held: Held) -> bool:
+    """Return whether the table may be replaced with the replicated one, to get rid of a generated column's expression.
+
+    The table must have inherited it, and the call must be free to write all incoming changes.
+    """
+    table, options, attempt = plan.observed.table, plan.observed.options, plan.observed.attempt
+    is_free = options.receives and options.delete and not (held.by_direction or attempt.only_appends or attempt.unfit_expression)
+    return bool(table and is_free and plan.situation is Situation.ROUTINE and _is_inherited(plan, table, constraint))
+
+
+def require_lossless(plan: Plan, decisions: Decisions, review: Review | None) -> None:
+    """Raise the refusal that a replacement is to overcome, unless that would only apply the other sites' changes.
+
+    Nobody has asked for it, so it is never held: a rejection would replace the tables of the other sites.
+    """
+    observed, table = plan.observed, plan.observed.outdated_table
+    if not (table and (refusal := observed.attempt.unfit_expression)):
+        return
+    rows = table.count_rows()
+    if review or find_incomplete_folder(observed) or Loss(rows - decisions.totals.written, rows).exceeds(observed.options.limit):
+        raise refusal
 
 
 def _is_inherited(plan: Plan, table: TableView, constraint: Constraint) -> bool:

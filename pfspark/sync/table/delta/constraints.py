@@ -53,6 +53,15 @@ class Constraint(NamedTuple):
         return self.part is not None and self.part.startswith(("property ", "generated "))
 
 
+class UnfitExpressionError(UnresolvedError):
+    """A generated column refuses a row that may have been written in another session. Only an overwrite makes it plain."""
+
+    def __init__(self, message: str, constraint: Constraint) -> None:
+        remedy = "To make the column a plain one instead, by replacing this table's rows with the replicated ones"
+        super().__init__(message, lambda commands: f"{remedy}, {commands.repeat('--refill')}")
+        self.constraint = constraint
+
+
 class Violation(NamedTuple):
     """A constraint that some row does not satisfy.
 
@@ -203,8 +212,7 @@ def refusal(name: TableName, violation: Violation, *, is_own_row: bool = False) 
         return RefusedError(f"{message} To drop the constraint here instead, {removal}.")
     if not session_cause:
         return RefusedError(f"{message} Or replace this table with one that does not require this.")
-    remedy = "To make the column a plain one instead, by replacing this table's rows with the replicated ones"
-    return UnresolvedError(message, lambda commands: f"{remedy}, {commands.repeat('--refill')}")
+    return UnfitExpressionError(message, constraint)
 
 
 def unfit_partition(table: UserTable, schema: T.StructType) -> str | None:

@@ -31,7 +31,7 @@ from pfspark.sync.table.rows.checksums import Checksum, sized_checksums
 MAX_FILES = 10_000
 """The most files, and the most commits, that are read by name."""
 _SCHEME = re.compile(r"^[\w+.-]+:(//[^/]*)?")
-_PHYSICAL_NAME = "delta.columnMapping.physicalName"
+PHYSICAL_NAME = "delta.columnMapping.physicalName"
 _FILES = "path string, partition_values map<string,string>, version bigint"
 _ACTION = "struct<path:string,partitionValues:map<string,string>,dataChange:boolean,deletionVector:struct<cardinality:bigint>>"
 
@@ -87,7 +87,7 @@ def _stored_schema(table: UserTable) -> StructType | None:
 
 def _stored_field(field: StructField, logged: Mapping[str, Any]) -> StructField:
     """Return a field under its physical name, at any depth. `logged` is its JSON in the Delta log."""
-    return StructField(logged["metadata"][_PHYSICAL_NAME], _stored_type(field.dataType, logged["type"]))
+    return StructField(logged["metadata"][PHYSICAL_NAME], _stored_type(field.dataType, logged["type"]))
 
 
 def _stored_type(kind: DataType, logged: Any) -> DataType:

@@ -146,10 +146,10 @@ class UserTable:
         return any(each.startswith("collations") for each in self.detail.features)
 
     @property
-    def has_time_partitions(self) -> bool:
-        """Whether a partition column is a TIMESTAMP, whose stored values may lack a time zone."""
+    def time_partitions(self) -> list[str]:
+        """The partition columns of the type TIMESTAMP, whose stored values may lack a time zone."""
         fields = (columns.field_named(self.projection.all_fields, name) for name in self.detail.partition_columns)
-        return any(each and isinstance(each.dataType, TimestampType) for each in fields)
+        return [each.name for each in fields if each and isinstance(each.dataType, TimestampType)]
 
     @property
     def has_identity_column(self) -> bool:

@@ -249,7 +249,7 @@ def observe_table(attempt: Attempt, records: Records, history: History | None = 
         if not records.states:
             raise
         table = None  # a view or a table of another format has taken the place of the replicated one
-    validate_session(spark, settings_for_table(is_partitioned_by_time=table is not None and table.has_time_partitions))
+    validate_session(spark, settings_for_table(is_partitioned_by_time=bool(table and table.time_partitions)))
     # These are the last state and, if that is only intended, the one before it.
     for state in records.unsettled_states:
         table = table and _with_history_since(table, state)
