@@ -22,10 +22,15 @@ START = -1
 """The `previous` number of a writer's first change set."""
 VERSION_COUNT = "pfspark.versions"
 """The item property that has the number of versions in one batch."""
+DECODED_SIZE = "pfspark.bytes"
+"""The item property that has the size of a batch's rows in memory. Earlier releases do not set it."""
 DIGEST = "pfspark.digest"
 """The item property that describes the rows of one batch of a first copy."""
 CURSORS = "folder string, writer string, cursor bigint"
-BATCHES = "folder string, id string, writer string, item string, hash string, versions bigint, manifest string, digest string"
+BATCHES = (
+    "folder string, id string, writer string, item string, hash string, versions bigint, manifest string, digest string, "
+    "decoded_size bigint"
+)
 SUMMARIES = "org string, store string, folder string, id string, origin string, cn_min bigint, cn_max bigint"
 MIN_SUMMARIZED_BATCHES = 4
 """A pass that needs the batches behind a summary lists the folder again, which costs more than reading a few."""
@@ -41,9 +46,10 @@ def batches(current: DataFrame) -> DataFrame:
     manifest = F.try_element_at("properties", F.lit(ROW_BATCH))
     versions = F.try_element_at("properties", F.lit(VERSION_COUNT)).try_cast("bigint")
     fields = (F.get_json_object(manifest, f"$.{name}").alias(name) for name in ("id", "writer"))
-    digest = F.try_element_at("properties", F.lit(DIGEST))
+    digest = F.try_element_at("properties", F.lit(DIGEST)).alias("digest")
+    size = F.try_element_at("properties", F.lit(DECODED_SIZE)).try_cast("bigint").alias("decoded_size")
     return current.where(manifest.isNotNull()).select(
-        "folder", *fields, "item", "hash", versions.alias("versions"), manifest.alias("manifest"), digest.alias("digest")
+        "folder", *fields, "item", "hash", versions.alias("versions"), manifest.alias("manifest"), digest, size
     )
 
 

@@ -89,19 +89,26 @@ def limiting_tasks(spark: SparkSession, tasks: int | None) -> contextlib.Abstrac
     return _with_settings(spark, {} if tasks is None else dict.fromkeys(TASK_SETTINGS, str(tasks)))
 
 
-@contextlib.contextmanager
-def optimizing_small_files(spark: SparkSession, below: int, target: int) -> Iterator[None]:
+def optimizing_small_files(spark: SparkSession, below: int, target: int) -> contextlib.AbstractContextManager[None]:
     """Make an OPTIMIZE in the block merge only the files `below` a size. By default, it rewrites all files under 1 GB."""
+    prefix = "spark.databricks.delta.optimize"
+    return _with_file_sizes(spark, {f"{prefix}.minFileSize": str(below), f"{prefix}.maxFileSize": str(target)})
+
+
+def limiting_file_rows(spark: SparkSession, rows: int) -> contextlib.AbstractContextManager[None]:
+    """Limit the rows in each file that a statement in the block writes."""
+    return _with_file_sizes(spark, {"spark.sql.files.maxRecordsPerFile": str(rows)})
+
+
+@contextlib.contextmanager
+def _with_file_sizes(spark: SparkSession, settings: Mapping[str, str]) -> Iterator[None]:
     from pyspark.errors import PySparkException
 
-    prefix = "spark.databricks.delta.optimize"
     with contextlib.ExitStack() as stack:
         try:
-            stack.enter_context(
-                _with_settings(spark, {f"{prefix}.minFileSize": str(below), f"{prefix}.maxFileSize": str(target)})
-            )
+            stack.enter_context(_with_settings(spark, settings))
         except PySparkException as error:
-            logging.getLogger(__name__).info("OPTIMIZE chooses its file sizes, because the session refuses them: %r", error)
+            logging.getLogger(__name__).info("Delta chooses its file sizes, because the session refuses them: %r", error)
         yield
 
 

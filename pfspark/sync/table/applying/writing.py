@@ -25,7 +25,7 @@ from pfspark.sync.table.delta.creation import create_filled
 from pfspark.sync.table.delta.layouts import Layout
 from pfspark.sync.table.delta.view import TableView
 from pfspark.sync.table.delta.write_errors import TableChangedError
-from pfspark.sync.table.delta.writes import Writes
+from pfspark.sync.table.delta.writes import Writes, rows_per_file
 from pfspark.sync.table.life.observation import Observation
 from pfspark.sync.table.planning.plan import Plan, is_created_by_sync
 from pfspark.sync.table.rows import columns
@@ -113,7 +113,8 @@ def write(
     _append_records(observed.records, decisions, intended, batches)
     reports.progress(0, amount)
     tag = CommitNote.after(state, observed.written_table.commit.version if observed.written_table else -1).following(marker)
-    writes = Writes(rows_to_write(decisions, composed), amount, plan.columns.schema, plan.columns.key, tag, decisions.inputs.keys)
+    rows, per_file = rows_to_write(decisions, composed), rows_per_file(decisions.inputs.reader.sizes())
+    writes = Writes(rows, amount, plan.columns.schema, plan.columns.key, tag, decisions.inputs.keys, per_file)
     if table and replacement:
         expected = replacement.comparison.checksum if replacement.comparison else None
         table.overwrite(writes, current=replacement.current, wanted=replacement.wanted, expected=expected)

@@ -43,6 +43,7 @@ MAX_NAMED_BODIES = 200
 """The most bodies that a scan names one by one. Parquet skips no row group for an IN of more than ten random values."""
 LOCATED_VERSIONS = f"{row_versions.VERSIONS}, batch string"
 _BODIES = "hash string, body binary"
+_SIZES = "hash string, versions bigint, decoded_size bigint"
 _MISSING = f"Some of its replicated rows are missing from the lake. {AUDIT}"
 
 
@@ -93,6 +94,11 @@ class BatchReader:
         The versions of such a copy share their number, time and rank, which the manifest has (`shared`).
         """
         return self.manifests[0] if len(self.manifests) == 1 and self.manifests[0].shared else None
+
+    def sizes(self) -> list[tuple[int, int]]:
+        """Return the number of versions and the decoded size of each batch that states both."""
+        rows = self.listing.lookup.evaluator.records(self.batches.select(struct(_SIZES)), ["hash"])
+        return [(row["versions"], row["decoded_size"]) for row in rows if row["versions"] and row["decoded_size"]]
 
     def versions(self, *, with_batch: bool = False) -> Relation:
         """Return the versions without their values, lazily. They may repeat. Of the values, only the key columns are decoded.
@@ -235,7 +241,7 @@ def posts(versions: DataFrame, manifest: Manifest, *, count: int | None = None, 
     """
     bounded = bounded_columns(manifest.table_schema, manifest.key) if has_bounds else []
     if not manifest.versions:
-        batches = versions.sparkSession.range(1).select(F.lit(b"").alias("body"), F.lit(0).alias("versions"))
+        batches = versions.sparkSession.range(1).selectExpr("X'' AS body", "0 AS versions", "0 AS decoded_size")
     else:
         gathered = versions.repartition(1) if (count or manifest.versions) < ROWS_PER_TASK else versions
         # Only a large first copy (`shared`) stores each batch's lowest and highest values, by which later reads skip batches.
@@ -249,16 +255,21 @@ def reposts(listing: Listing, manifest: Manifest, versions_by_hash: Mapping[str,
     evaluator, snapshot = listing.lookup.evaluator, listing.lookup.snapshot
     assert snapshot is not None
     sizes = {row["hash"]: row["size"] for row in _stored_bodies(evaluator, snapshot, versions_by_hash, _MISSING)}
-    rows = ({"hash": each, "size": sizes[each], "versions": count} for each, count in versions_by_hash.items())
-    batches = Relation.of(rows, "hash string, size bigint, versions bigint").frame(evaluator.spark)
+    decoded = {row["hash"]: row["decoded_size"] for row in evaluator.records(listing.batches.select(struct(_SIZES)), ["hash"])}
+    rows = (
+        {"hash": each, "size": sizes[each], "versions": count, "decoded_size": decoded.get(each) or 0}
+        for each, count in versions_by_hash.items()
+    )
+    batches = Relation.of(rows, f"size bigint, {_SIZES}").frame(evaluator.spark)
     return batches.select("hash", "size", *_post_columns(manifest, {}))
 
 
 def _post_columns(manifest: Manifest, further_properties: Mapping[str, Column]) -> list[Column]:
-    """Return the columns of the edit that posts a batch, other than its body. The batch has a column `versions`."""
+    """Return the columns of the edit that posts a batch, other than its body. The batch has `versions` and `decoded_size`."""
     properties = {
         ROW_BATCH: F.lit(manifest.model_dump_json(exclude_none=True)),
         change_sets.VERSION_COUNT: F.col("versions").cast("string"),
+        change_sets.DECODED_SIZE: F.col("decoded_size").cast("string"),
         **further_properties,
     }
     return [

@@ -15,7 +15,7 @@ from pfspark.sync.table.delta.layouts import Layout
 from pfspark.sync.table.delta.names import TableName
 from pfspark.sync.table.delta.user_table import UserTable
 from pfspark.sync.table.delta.write_errors import TableChangedError, is_race
-from pfspark.sync.table.delta.writes import ROWS_PER_FILE, Writes
+from pfspark.sync.table.delta.writes import Writes
 from pfspark.sync.table.rows import columns
 
 _UNIFORM = "delta.universalformat."
@@ -102,7 +102,7 @@ def create_filled(name: TableName, writes: Writes) -> None:
     """Create a table with its rows. It gets a change feed, unless the name of a column prevents that."""
     # The marker goes into `CREATED_BY`, because Delta logs the properties of a new table, but not its `userMetadata`.
     writer = writes.in_key_order().named(writes.schema).writeTo(name.sql).using("delta").tableProperty(CREATED_BY, writes.marker)
-    writer = writer.option("maxRecordsPerFile", str(ROWS_PER_FILE))
+    writer = writer.option("maxRecordsPerFile", str(writes.rows_per_file))
     if schema_changes.needs_column_mapping(writes.schema):
         writer = writer.tableProperty(COLUMN_MAPPING, "name")  # Delta 4.0 refuses rows, a mapping and a feed in one commit
     elif schema_changes.allows_feed(writes.schema):

@@ -22,7 +22,7 @@ from pfspark.sync.table.delta.layout_changes import clustering_clause, type_chan
 from pfspark.sync.table.delta.layouts import Layout
 from pfspark.sync.table.delta.table_writes import explaining_failures, latest_rows
 from pfspark.sync.table.delta.user_table import UserTable
-from pfspark.sync.table.delta.writes import ROWS_PER_FILE, Writes
+from pfspark.sync.table.delta.writes import Writes
 from pfspark.sync.table.rows import checksums, columns
 from pfspark.sync.table.rows.checksums import Checksum
 
@@ -61,7 +61,7 @@ def overwrite(table: UserTable, writes: Writes, *, current: Layout, wanted: Layo
     if expected:
         rows = rows.unionByName(_failing_unless(table, expected, writes.marker), allowMissingColumns=True)
     # The session's default may be dynamic, which would keep the partitions that the new rows lack.
-    options = {"userMetadata": writes.marker, "maxRecordsPerFile": str(ROWS_PER_FILE), "partitionOverwriteMode": "static"}
+    options = {"userMetadata": writes.marker, "maxRecordsPerFile": str(writes.rows_per_file), "partitionOverwriteMode": "static"}
     if keeps_schema:
         constraints.require_no_hidden_nulls(table, writes.new_rows, writes.schema, writes.key)
     else:

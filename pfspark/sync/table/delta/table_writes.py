@@ -15,7 +15,7 @@ from pfspark.errors import RefusedError
 from pfspark.rules import row_instances
 from pfspark.spark import connect
 from pfspark.spark.runtime.quiet_logging import suppress_error_logs
-from pfspark.spark.runtime.tuning import without_char_padding
+from pfspark.spark.runtime.tuning import limiting_file_rows, without_char_padding
 from pfspark.spark.scratch.checkpoint import rebound
 from pfspark.storage.delta.quoting import column, literal
 from pfspark.storage.failures import SPARK_ERRORS, error_text, is_write_conflict, short_cause
@@ -37,8 +37,8 @@ from pfspark.sync.table.rows.row_identity import RowIdentity
 from pfspark.sync.table.rows.sizing import hinted
 
 logger = logging.getLogger(__name__)
-_changing_padding = threading.Lock()
-"""Keeps overlapping passes from restoring the setting out of order."""
+_changing_settings = threading.RLock()
+"""Keeps overlapping passes from restoring a setting out of order."""
 
 MERGE_ATTEMPTS = 3
 MAX_PARTITIONS = 1_000
@@ -62,7 +62,7 @@ def append(table: UserTable, writes: Writes) -> None:
     latest = latest_rows(table)
     if writes.key and not (latest if table.is_unwritten else _present_rows(table, writes)).isEmpty():
         raise TableChangedError
-    options = {"userMetadata": writes.marker, "maxRecordsPerFile": str(ROWS_PER_FILE)}
+    options = {"userMetadata": writes.marker, "maxRecordsPerFile": str(writes.rows_per_file)}
     with explaining_failures(table, writes):
         writes.in_key_order().named(table.schema).writeTo(table.name.sql).options(**options).append()
 
@@ -83,7 +83,7 @@ def merge(table: UserTable, writes: Writes) -> None:
     view = f"pfspark_writes_{uuid.uuid4().hex}"
     source.createOrReplaceTempView(view)
     try:
-        with explaining_failures(table, writes):
+        with explaining_failures(table, writes), _limiting_files(source.sparkSession, writes):
             for attempt in range(1, MERGE_ATTEMPTS + 1):
                 narrowing = _partition_conditions(table, writes) if attempt > 1 else []
                 try:
@@ -96,6 +96,16 @@ def merge(table: UserTable, writes: Writes) -> None:
                     logger.info("Repeating the MERGE into %s: %s", table.name.shown, short_cause(error))
     finally:
         source.sparkSession.catalog.dropTempView(view)
+
+
+@contextmanager
+def _limiting_files(spark: SparkSession, writes: Writes) -> Iterator[None]:
+    """Make a MERGE of large rows keep its files small. That takes a session setting, which other writes do without."""
+    if writes.rows_per_file >= ROWS_PER_FILE:
+        yield
+        return
+    with _changing_settings, limiting_file_rows(spark, writes.rows_per_file):
+        yield
 
 
 def _splits_updates(table: UserTable) -> bool:
@@ -248,7 +258,7 @@ def _run_merge(spark: SparkSession, statement: str) -> None:
         if _UNRESOLVED_CHAR not in error_text(error):
             raise
         logger.info("Repeating the MERGE without the padding of CHAR columns: %s", short_cause(error))
-        with _changing_padding, without_char_padding(spark):
+        with _changing_settings, without_char_padding(spark):
             spark.sql(statement)
 
 

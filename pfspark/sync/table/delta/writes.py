@@ -19,6 +19,23 @@ from pfspark.sync.table.rows.row_identity import RowIdentity
 
 ROWS_PER_FILE = 250_000
 """The most rows in a file of a first copy. Without deletion vectors, a change of one row rewrites its file."""
+READ_ROWS, READ_BYTES = 4_096, 64 << 20
+"""Spark decodes up to that many rows of a file at once, whatever their size. They should not exceed that many bytes."""
+MAX_FILES = 10_000
+"""Keeps a few large rows among very many small ones from making tiny files of all."""
+
+
+def rows_per_file(sizes: Sequence[tuple[int, int]]) -> int:
+    """Return the most rows for a file that any reader can decode, given the rows and bytes of each batch to write.
+
+    >>> rows_per_file([(64, 64 << 20)] * 20), rows_per_file([(100_000, 64 << 20)] * 20), rows_per_file([(1, 1 << 20)])
+    (64, 250000, 250000)
+    """
+    of_large_rows = [(rows, size) for rows, size in sizes if size * READ_ROWS > rows * READ_BYTES]
+    if sum(size for _, size in of_large_rows) <= READ_BYTES:
+        return ROWS_PER_FILE
+    fitting = min(rows * READ_BYTES // size for rows, size in of_large_rows)
+    return max(1, fitting, sum(rows for rows, _ in sizes) // MAX_FILES)
 
 
 @dataclasses.dataclass(frozen=True)
@@ -30,6 +47,7 @@ class Writes:
         count: Their number.
         key: The names of the key columns.
         keys: A filter that accepts their keys.
+        rows_per_file: The most rows in a new file.
     """
 
     rows: DataFrame
@@ -38,6 +56,7 @@ class Writes:
     key: Sequence[str]
     marker: str
     keys: KeyFilter
+    rows_per_file: int = ROWS_PER_FILE
 
     @property
     def new_rows(self) -> DataFrame:

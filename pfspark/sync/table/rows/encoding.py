@@ -50,10 +50,10 @@ def encode(
     lists_keys: bool = False,
     bounded: Sequence[str] | None = None,
 ) -> DataFrame:
-    """Pack row versions into batches, and return a row for each with its `body` and the number of its `versions`.
+    """Pack row versions into batches, and return a row for each with its `body`, number of `versions` and `decoded_size`.
 
     With `stores_keys`, the body includes the column `key`. With `lists_keys`, which requires that, the result has the arrays
-    `keys` and `hashes` instead of the number. With the names of `bounded` columns, it also has the sum of the row `hashes` as
+    `keys` and `hashes` instead of those two. With the names of `bounded` columns, it also has the sum of the row `hashes` as
     text, and a `low_NAME` and a `high_NAME` for each.
     """
     # The closures below run on executors, so they use local copies of this module's names.
@@ -98,18 +98,18 @@ def encode(
                 else:
                     yield piece
 
-    def description(count: int, kept: list[pa.RecordBatch]) -> list[pa.Array]:
+    def description(count: int, size: int, kept: list[pa.RecordBatch]) -> list[pa.Array]:
         """Return the result columns that follow the `body` of a batch of `count` rows. `kept` has the columns that they need."""
         if not described:
-            return [pa.array([count])]
+            return [pa.array([count]), pa.array([size])]
         rows = pa.Table.from_batches(kept)
         if lists_keys:
             return [pa.ListArray.from_arrays([0, count], each.combine_chunks()) for each in rows.columns]
         total = pc.sum(rows["hash"].cast(pa.decimal128(38))).as_py()
         extremes = (pa.repeat(value, 1) for each in rows.columns[1:] for value in pc.min_max(each).values())
-        return [pa.array([count]), pa.array([f"{total:f}"]), *extremes]
+        return [pa.array([count]), pa.array([size]), pa.array([f"{total:f}"]), *extremes]
 
-    result = struct(WITH_KEYS if lists_keys else "body binary, versions bigint")
+    result = struct(WITH_KEYS if lists_keys else "body binary, versions bigint, decoded_size bigint")
     if bounded is not None:
         extremes = (T.StructField(f"{end}_{name}", stored[name].dataType) for name in bounded for end in ("low", "high"))
         result = T.StructType([*result, *struct("hashes string"), *extremes])
@@ -129,7 +129,7 @@ def encode(
                     kept += [piece.select(described)] if described else []
                     if sink.tell() >= limit or size >= decoded_limit:
                         break
-            yield pa.record_batch([pa.array([sink.getvalue().to_pybytes()]), *description(count, kept)], names=names)
+            yield pa.record_batch([pa.array([sink.getvalue().to_pybytes()]), *description(count, size, kept)], names=names)
 
     # Spark measures its Arrow batch after each row, which takes quadratic time in a run of null arrays.
     filled = versions.withColumns({name: or_empty(F.col(name)) for name in ("predecessors", "lacks")})
