@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import logging
 import socket
+import ssl
+import subprocess
 from contextlib import closing
 from datetime import UTC, datetime
 
@@ -177,3 +179,13 @@ def test_refused_append_and_expunge_by_uid(server):
 def test_mailbox_names_are_reversible(levels, delimiter, is_cautious):
     names, path = Names.below(["Public"], delimiter, []), tuple(map(escape_name, levels))
     assert names.path(delimiter.join(["Public", *(names.level(name, is_cautious=is_cautious) for name in path)])) == path
+
+
+@pytest.mark.integration
+def test_own_ca_needs_no_key_usage(tmp_path):
+    """Python's strict check refuses the certificates of such a CA."""
+    create = "openssl req -x509 -nodes -newkey rsa:2048 -subj /CN=ca -keyout ca.key -out ca.pem"
+    subprocess.run(create.split(), cwd=tmp_path, check=True, capture_output=True)
+    context = tls_context(tmp_path / "ca.pem")
+    assert not context.verify_flags & ssl.VERIFY_X509_STRICT and context.check_hostname
+    assert context.verify_mode == ssl.CERT_REQUIRED

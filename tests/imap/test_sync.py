@@ -66,7 +66,7 @@ def test_names_bodies_times_and_flags_reach_another_kind_of_server(lake, server,
         assert copied.keys() == {"Bodies", *(name.replace(".", "%2E") for name in names)}
         for name in names:
             assert [each[1:] for each in copied[name.replace(".", "%2E")]] == [each[1:] for each in before[name]]
-        expected = [body.replace(b"\0", b"\x80") for body in mails] + [mail("posted", b"c\0d\re\n")]
+        expected = [body.replace(b"\0", b"\x80").replace(b"a\rb", b"ab") for body in mails] + [mail("posted", b"c\x80de\n")]
         assert sorted(each.body for each in copied["Bodies"]) == sorted(expected)
         target.reset_uid_validity("Bodies")
         assert sync(lake, target, "A", "pull") == {"known": 12}

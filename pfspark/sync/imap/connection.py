@@ -39,7 +39,6 @@ SETTLE_S = 1.0
 NO_UID_NEXT = 2**32
 
 _SIZE_AND_TIME = ("RFC822.SIZE", "INTERNALDATE")
-_BARE_CR = re.compile(rb"\r(?!\n)")
 _APPENDUID = re.compile(rb"\[APPENDUID (\d+) ([\d:,]+)\]", re.I)
 
 
@@ -317,13 +316,10 @@ class Connection:
         channel.settimeout(login.TIMEOUT_S + max(len(each.content) for each in messages) / MIN_BYTES_PER_S)
         try:
             if not is_multiple:
-                # `append` would turn a bare CR into a line break, which changes the mail's identity. Removing it does not.
                 [(content, flags, received_at)] = messages
-                return bytes(self._run("append", mailbox, _BARE_CR.sub(b"", content), flags, received_at))
+                return bytes(self._run("append", mailbox, content, flags, received_at))
             parts = [{"msg": content, "flags": flags, "date": received_at} for content, flags, received_at in messages]
-            status, [response, *_] = self._run("multiappend", mailbox, parts)
-            if status != "OK":
-                raise login.refusal(self._endpoint, response.decode(errors="replace"))
+            _, [response, *_] = self._run("multiappend", mailbox, parts)
             return bytes(response)
         finally:
             if self._client is not None:

@@ -106,7 +106,10 @@ class Secret:
 def tls_context(ca_file: str | os.PathLike[str] | None) -> ssl.SSLContext:
     """Return a context that trusts the certificates in `ca_file`, or else those of the system."""
     try:
-        return ssl.create_default_context(cafile=None if ca_file is None else os.fspath(ca_file))
+        context = ssl.create_default_context(cafile=None if ca_file is None else os.fspath(ca_file))
     except OSError as error:
         cause = "it has no PEM certificate" if isinstance(error, ssl.SSLError) else error.strerror
         raise UsageError(f"Cannot read the CA file {os.fspath(ca_file or '')!r}: {cause}. Check the path and format.") from error
+    if ca_file is not None:  # since Python 3.13, this would refuse a private CA as `openssl req -x509` creates it
+        context.verify_flags &= ~ssl.VERIFY_X509_STRICT
+    return context
