@@ -155,6 +155,7 @@ class _Leaf:
             return binascii.a2b_qp(data)
         if self.encoding != b"base64":
             return data
+        data = data.partition(b"=")[0]  # Python 3.14 reads on after the padding, where a mailing list puts its footer
         try:
             return binascii.a2b_base64(data + b"==")
         except binascii.Error:  # truncated after one character of a group

@@ -21,6 +21,8 @@ def html_text(html: str) -> str:
 
     >>> html_text("<style>p {}</style><p>Ten&nbsp;<b>u</b>nits &amp;\n more</p><table><tr><td>a<td>b</table>").split("\n")
     ['Ten units & more', 'a b']
+    >>> html_text("<head><title>Hi</head><p>Pay <iframe>100")
+    'Pay 100'
     """
     parser = _TextParser()
     # The parser raises on an unknown `<![keyword`, which HTML defines as a comment. The last line break flushes the text.
@@ -31,6 +33,10 @@ def html_text(html: str) -> str:
 
 
 class _TextParser(HTMLParser):
+    # By default, an unclosed element such as `<title>` takes in the rest of the mail.
+    CDATA_CONTENT_ELEMENTS = ("script", "style")  # type: ignore[misc]
+    RCDATA_CONTENT_ELEMENTS = ()  # type: ignore[misc]
+
     def __init__(self) -> None:
         super().__init__()
         self.lines: list[list[str]] = [[]]
