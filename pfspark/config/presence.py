@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import errno
 import stat
+from collections.abc import Iterator
 from pathlib import Path
 
 _ABSENT = frozenset({errno.ENOENT, errno.ENOTDIR, errno.ELOOP})
@@ -28,9 +29,20 @@ def is_file(path: Path) -> bool:
     return stat.S_ISREG(_mode(path) or 0)
 
 
-def _mode(path: Path) -> int | None:
+def entries(directory: Path) -> list[Path]:
+    """Return what a directory contains, or nothing if there is none. Unlike `Path.glob`, this hides no failure."""
+    return [*directory.iterdir()] if is_dir(directory) else []
+
+
+def files_below(directory: Path) -> Iterator[Path]:
+    """Yield all but the directories at any depth. A link is yielded, and not followed."""
+    for each in entries(directory):
+        yield from files_below(each) if stat.S_ISDIR(_mode(each, follows_links=False) or 0) else [each]
+
+
+def _mode(path: Path, *, follows_links: bool = True) -> int | None:
     try:
-        return path.stat().st_mode
+        return path.stat(follow_symlinks=follows_links).st_mode
     except ValueError:  # no file can have such a name
         return None
     except OSError as error:

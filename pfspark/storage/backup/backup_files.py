@@ -221,7 +221,7 @@ def publish(target: Path) -> None:
                 if not presence.exists(target / name) and presence.exists(ready / name):
                     (ready / name).rename(target / name)
                 (target / name / LOG).mkdir(parents=True, exist_ok=True)
-                for path in sorted((ready / name / LOG).glob("*")):
+                for path in sorted(presence.entries(ready / name / LOG)):
                     path.replace(target / name / LOG / path.name)
                 durability.flush([target / name / LOG, target / name, target])
                 durability.record_synced(target / name, manifest.versions[name])

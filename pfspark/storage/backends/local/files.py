@@ -57,7 +57,8 @@ class LocalFiles(Files):
 
     def _is_unused(self) -> bool:
         """Return whether no table has data. Uncommitted data of the ledger only means an interrupted `init`."""
-        return not any(any(self._path.glob(f"{name}/*.parquet")) for name in TABLES if name != LEDGER)
+        files = (each for name in TABLES if name != LEDGER for each in presence.entries(self._path / name))
+        return not any(each.suffix == ".parquet" for each in files)
 
     def discard_torn_commits(self, names: Iterable[str]) -> None:
         """Set aside the commits to some tables that a power failure left incomplete."""
@@ -74,7 +75,7 @@ class LocalFiles(Files):
         """Return what has the name of a table. A directory that has neither a commit nor data is free."""
         if delta_log.latest_version(table_dir := self._path / name) is not None:
             return Occupancy.UNKNOWN
-        files = (each for each in table_dir.rglob("*") if each.parent.name != LOG and not presence.is_dir(each))
+        files = (each for each in presence.files_below(table_dir) if each.parent.name != LOG)
         return Occupancy.OTHER_DATA if presence.is_file(table_dir) or any(files) else Occupancy.FREE
 
     def lacks(self, name: str) -> bool:
@@ -125,7 +126,7 @@ def _clear_half_created(table_dir: Path) -> None:
     """Remove a table directory that has neither a commit nor data. delta-rs stages a commit as `NAME.json#N`."""
     if delta_log.synced_version(table_dir) >= 0:  # saves listing a table that is in use
         return
-    files = (file for file in table_dir.rglob("*") if not presence.is_dir(file))
+    files = presence.files_below(table_dir)
     if presence.is_dir(table_dir) and all(
         file.parent.name == LOG and (delta_log.is_ignorable(file) or "#" in file.suffix) for file in files
     ):
