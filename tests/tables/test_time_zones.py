@@ -57,7 +57,7 @@ def test_zoneless_partition_is_found_in_a_later_commit_and_in_a_checkpoint(spark
     eu.replicate()
     assert eu.problems.keys() == {"old"}
     with without_zones(spark):
-        eu["later"].sql(f"INSERT INTO $t VALUES (2, {NIGHT}, {NOON})")
+        eu["later"].sql(*[f"INSERT INTO $t VALUES ({key}, {NIGHT}, {NOON})" for key in (2, 3)], "OPTIMIZE $t")
     for name in "later", "old":
         eu.replicate()
         mend(eu, name, "without a time zone", "pfspark.partitionTimeZone")
@@ -65,15 +65,16 @@ def test_zoneless_partition_is_found_in_a_later_commit_and_in_a_checkpoint(spark
 
 
 @pytest.mark.integration
-def test_later_row_that_a_generated_column_refuses_arrives_with_the_edits_of_the_copy(hosts, caplog):
+def test_later_row_that_a_generated_column_refuses_arrives(hosts, caplog):
     eu, us = hosts
     define(eu["t"], DATED), insert(eu["t"], 1, NOON)
     copy_all(eu, us)
-    insert(eu["t"], 2, NIGHT), insert(us["t"], 3, NOON)
+    insert(eu["t"], 2, NIGHT)
     eu.replicate(), us.replicate()
     assert not us.problems and "replaced without an expression" in caplog.text and not has_part(us["t"], "generationExpression")
-    assert eu.replicate() == {"t": {"rows_written": 1}}
-    assert [each[0] for each in us["t"].rows()] == [1, 2, 3] and us.contents() == eu.contents()
+    assert [each[0] for each in us["t"].rows()] == [1, 2] and us.contents() == eu.contents()
+    insert(eu["t"], 3, NIGHT)
+    assert (eu.replicate(), us.replicate()) == ({"t": {"rows_sent": 1}}, {"t": {"rows_written": 1}})
 
 
 @pytest.mark.exhaustive
@@ -89,5 +90,6 @@ def test_copy_is_not_replaced_unasked_if_that_could_lose_rows(hosts):
     us.replicate(direction="receive", max_delete=5)
     assert us.contents() == before and all("in the time zone UTC" in us.problems[each] for each in before)
     assert not us.held()
-    assert_equal_without_problems(us, eu, direction="both", max_delete=100)
-    assert len(eu["edited"].rows()) == 22
+    for _ in range(2):  # the second call finds the edit sent
+        us.replicate(direction="both", max_delete=100)
+        assert us.problems.keys() == {"edited"} and us["emptied"].rows() == eu["emptied"].rows()

@@ -141,9 +141,9 @@ def test_later_rows_of_another_session_arrive_or_name_a_remedy(spark, hosts, men
             insert(name, 2, NIGHT)
     us["dated"].sql(f"INSERT INTO $t (id, at) VALUES (3, {NOON})")
     eu.replicate(), us.replicate()
-    assert us.problems.keys() == {"checked"} and "goes on without" in us.problems["checked"]
-    for name in "dated", "rebuilt":
-        assert any(f"{name} was replaced without an expression" in each for each in warnings(caplog))
+    assert us.problems.keys() == {"dated", "checked"} and "goes on without" in us.problems["checked"]
+    assert any("rebuilt was replaced without an expression" in each for each in warnings(caplog))
+    mend(us, "dated", "in the time zone UTC")
     assert_equal_without_problems(us, eu)
     assert len(us["dated"].rows()) == 3
 

@@ -68,8 +68,6 @@ def run_pass(attempt: Attempt, supervisor: Supervisor, observed: Observation | N
             attempt = replace(attempt, measures_rows=True)
         except ReplacementNeededError as error:
             logger.info("Replacing %s, because a generated column refuses the rows of other sites", shown)
-            if attempt.options.sends:  # the replicated rows must include this table's edits
-                _only_send(attempt, supervisor)
             attempt = replace(attempt, unfit_expression=error.refusal)
         except _WriteRefusedError as error:
             logger.info("Only sending the edits of %s, because it refuses those of other sites", shown)

@@ -25,8 +25,8 @@ from pfspark.sync.table.delta.constraints import Constraint, Violation, describe
 from pfspark.sync.table.delta.layouts import Layout
 from pfspark.sync.table.delta.view import TableView
 from pfspark.sync.table.life import Loss
+from pfspark.sync.table.life.reseeding import has_unsent_edits
 from pfspark.sync.table.notices import Notice, PassLog
-from pfspark.sync.table.planning.obstacles import find_incomplete_folder
 from pfspark.sync.table.planning.plan import Plan, is_created_by_sync
 from pfspark.sync.table.remedies import describe_table
 from pfspark.sync.table.rows.packed_rows import PackedRows
@@ -97,9 +97,14 @@ def drop_constraints(table: TableView, unfit: Iterable[Violation], log: PassLog)
 def may_make_plain(plan: Plan, constraint: Constraint, held: Held) -> bool:
     """Return whether the table may be replaced with the replicated one, to get rid of a generated column's expression.
 
-    The table must have inherited it, and the call must be free to write all incoming changes.
+    The table must have inherited it, and the call must be free to write all incoming changes. Nor may users write the table,
+    because their next insertion would leave the column null.
     """
-    table, options, attempt = plan.observed.table, plan.observed.options, plan.observed.attempt
+    observed = plan.observed
+    table, options, attempt, sets = observed.table, observed.options, observed.attempt, observed.listing.all_sets
+    has_sent_rows = any(each.manifest.has_had_versions and each.manifest.store == observed.request.store.name for each in sets)
+    if has_sent_rows or has_unsent_edits(observed):
+        return False
     is_free = options.receives and options.delete and not (held.by_direction or attempt.only_appends or attempt.unfit_expression)
     return bool(table and is_free and plan.situation is Situation.ROUTINE and _is_inherited(plan, table, constraint))
 
@@ -112,8 +117,11 @@ def require_lossless(plan: Plan, decisions: Decisions, review: Review | None) ->
     observed, table = plan.observed, plan.observed.outdated_table
     if not (table and (refusal := observed.attempt.unfit_expression)):
         return
-    rows = table.count_rows()
-    if review or find_incomplete_folder(observed) or Loss(rows - decisions.totals.written, rows).exceeds(observed.options.limit):
+    listing, former, rows = observed.listing, observed.former_state, table.count_rows()
+    # A pruned change set lacks the rows whose later versions may not have arrived.
+    successors = listing.still_arriving(item for each in listing.complete for item in (each.superseded_by or {}).items())
+    has_all_rows = former is not None and listing.has_all_applied(former.folder.cursors) and listing.has_all_versions(successors)
+    if review or not has_all_rows or Loss(rows - decisions.totals.written, rows).exceeds(observed.options.limit):
         raise refusal
 
 

@@ -113,7 +113,8 @@ def write(
     _append_records(observed.records, decisions, intended, batches)
     reports.progress(0, amount)
     tag = CommitNote.after(state, observed.written_table.commit.version if observed.written_table else -1).following(marker)
-    rows, per_file = rows_to_write(decisions, composed), rows_per_file(decisions.inputs.reader.sizes())
+    rewritten = observed.tally.rows if totals.overwritten or totals.removed else 0
+    rows, per_file = rows_to_write(decisions, composed), rows_per_file(decisions.inputs.reader.sizes(), rewritten)
     writes = Writes(rows, amount, plan.columns.schema, plan.columns.key, tag, decisions.inputs.keys, per_file)
     if table and replacement:
         expected = replacement.comparison.checksum if replacement.comparison else None

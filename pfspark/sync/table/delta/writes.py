@@ -25,17 +25,21 @@ MAX_FILES = 10_000
 """Keeps a few large rows among very many small ones from making tiny files of all."""
 
 
-def rows_per_file(sizes: Sequence[tuple[int, int]]) -> int:
+def rows_per_file(sizes: Sequence[tuple[int, int]], rewritten: int = 0) -> int:
     """Return the most rows for a file that any reader can decode, given the rows and bytes of each batch to write.
 
+    The write may also copy up to `rewritten` rows of the table. These are taken to be small, and must not get tiny files.
+
+    >>> rows_per_file([(1, 40 << 20)] * 2, 500_000), rows_per_file([(64, 64 << 20)] * 20, 1_280)
+    (250000, 64)
     >>> rows_per_file([(64, 64 << 20)] * 20), rows_per_file([(100_000, 64 << 20)] * 20), rows_per_file([(1, 1 << 20)])
     (64, 250000, 250000)
     """
     of_large_rows = [(rows, size) for rows, size in sizes if size * READ_ROWS > rows * READ_BYTES]
-    if sum(size for _, size in of_large_rows) <= READ_BYTES:
+    if (total := sum(size for _, size in of_large_rows)) <= READ_BYTES:
         return ROWS_PER_FILE
     fitting = min(rows * READ_BYTES // size for rows, size in of_large_rows)
-    return max(1, fitting, sum(rows for rows, _ in sizes) // MAX_FILES)
+    return min(ROWS_PER_FILE, max(1, fitting, sum(rows for rows, _ in sizes) // MAX_FILES, rewritten * READ_BYTES // total))
 
 
 @dataclasses.dataclass(frozen=True)

@@ -22,8 +22,7 @@ def require_zones(observed: Observation) -> None:
     table = observed.table
     if not (table and table.time_partitions) or table.detail.properties.get(ZONE_PROPERTY, "").upper() == "UTC":
         return
-    versions = [each.commit.version for each in observed.user_commits] if observed.has_all_commits else None
-    if name := find_zoneless_column(table, versions):
+    if name := find_zoneless_column(table, _unchecked_versions(observed)):
         rewrite = f"UPDATE {table.name.sql} SET {column(name)} = {column(name)}"
         raise RefusedError(
             f"Table {table.name.shown} has TIMESTAMP partition values without a time zone, which would show other times once "
@@ -31,3 +30,12 @@ def require_zones(observed: Observation) -> None:
             f"{run_sql(set_statement(table, ZONE_PROPERTY, 'UTC'))}. Otherwise use Delta 3.3 or newer for all writes and, in "
             f"a Spark session with the time zone of its readers, {run_sql(rewrite)}."
         )
+
+
+def _unchecked_versions(observed: Observation) -> list[int] | None:
+    """Return the versions whose new files no pass has checked, or None for all. OPTIMIZE adds files too."""
+    state = observed.state
+    # `has_unsent_layout` is None in the state of an earlier release, which has checked nothing.
+    if state is None or state.layout.has_unsent_layout is None or not observed.has_all_commits:
+        return None
+    return [each.commit.version for each in observed.new_commits]

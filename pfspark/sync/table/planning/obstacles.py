@@ -38,7 +38,7 @@ def find_obstacle(observed: Observation, classified: Classification) -> Notice |
     if observed.action is Action.REPLACE and not (options.receives and options.delete):
         cause = "another site has replaced the table, but this call does not receive deletions. Nothing was changed"
         return Notice(cause, f"To replace the rows and columns of this table too, {commands.receiving(delete=True).repeat()}")
-    if observed.action is Action.REFILL and (notice := find_incomplete_folder(observed)):
+    if observed.action is Action.REFILL and (notice := _incomplete_folder(observed)):
         return notice
     if situation in (Situation.FULL_COPY, Situation.REPLACEMENT):
         return None
@@ -78,7 +78,7 @@ def is_caught_up(observed: Observation) -> bool:
     return not (observed.options.wait and (observed.request.store.is_rolled_back() or _lag(observed)))
 
 
-def find_incomplete_folder(observed: Observation) -> Notice | None:
+def _incomplete_folder(observed: Observation) -> Notice | None:
     """Return a notice if a refill must wait, because it could give the table fewer rows than the other sites have.
 
     With --no-wait, any replicated rows are enough.
