@@ -138,7 +138,7 @@ STRUCTURES = {
     "digest": (multipart("digest", b"\n" + NOTE, b"\n" + NOTE), "forwarded\nforwarded", []),
     "empty part": (multipart("mixed", b"Content-Type: image/png\n"), "", [attachment(None, "image/png", b"")]),
     "truncated": (b"Content-Type: multipart/mixed; boundary=b\n\n--b\nContent-Transfer-Encoding: base64\n\nYWJjZ", "abc", []),
-    "footer after base64": (b"Content-Transfer-Encoding: base64\n\nSGVsbG8=\n-- \nList footer here", "Hello", []),
+    "footer after base64": (b"Subject: x\nContent-Transfer-Encoding: base64\n\nSGVsbG8=\n-- \nList footer here", "Hello", []),
     "missing boundary": (b"Content-Type: multipart/mixed; boundary=b\n\ntext", "text", []),
     "flowed": (b"Content-Type: text/plain; format=flowed; delsp=yes\n\nrepli \ncation  \nworks\n", "replication works\n", []),
     "no body": (b"Subject: x", "", []),
