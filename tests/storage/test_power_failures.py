@@ -159,25 +159,27 @@ def test_commit_of_a_killed_process_is_synced_before_a_round_pins_it(spark, tmp_
 
 
 @pytest.mark.data_loss
-@pytest.mark.parametrize("setting", ["on", "off"])
-def test_acknowledged_post_survives_on_ext4(setting, new_lake_path, spark, tmp_path, monkeypatch):
-    """Without syncs the post is lost, which shows that the failure is real. The lake opens in both cases."""
-    monkeypatch.setenv(durability.VARIABLE, setting)
+def test_acknowledged_post_survives_on_ext4(new_lake_path, spark, tmp_path, monkeypatch):
+    """A file that nobody has synced loses its content, which shows that the failure is real."""
+    monkeypatch.setenv(durability.VARIABLE, "on")
     with ext4(tmp_path / "disk.img") as disk:
         shutil.copytree(new_lake_path, disk.path / "lake")
         os.sync()
         post(Lake.open(disk.path / "lake", spark), tmp_path)
+        (disk.path / "unsynced").write_text("lost")
         image = disk.power_failure(tmp_path / "after.img")
     with ext4(image) as disk:
         tables = Tables.open(spark, disk.path / "lake")
         assert tables.damaged_files() == []
-        assert ("acknowledged" in tables.driver.arrow("edits")["name"].to_pylist()) == (setting == "on")
-        assert (b"acknowledged" in tables.driver.arrow("content")["body"].to_pylist()) == (setting == "on")
+        assert "acknowledged" in tables.driver.arrow("edits")["name"].to_pylist()
+        assert b"acknowledged" in tables.driver.arrow("content")["body"].to_pylist()
+        assert (disk.path / "unsynced").read_text() == ""
 
 
 @pytest.mark.usefixtures("as_shipped")
 @pytest.mark.data_loss
 def test_round_is_atomic_on_ext4(busy_lake_path, spark, tmp_path):
+    """The ledger is written by delta-rs, which syncs a commit before it publishes it."""
     with ext4(tmp_path / "disk.img") as disk:
         root, images = shutil.copytree(busy_lake_path, disk.path / "lake"), []
         os.sync()
@@ -192,11 +194,11 @@ def test_round_is_atomic_on_ext4(busy_lake_path, spark, tmp_path):
                 lake.round(NOW)
             images.append(disk.power_failure(tmp_path / "last.img"))
             after = committed_rows(lake._context.tables)
-    for image, expected in zip(images, (before, before, after), strict=True):
+    for image, expected in zip(images, (before, after, after), strict=True):
         with ext4(image) as disk:
             tables = Tables.open(spark, disk.path / "lake")
             assert (committed_rows(tables), tables.damaged_files()) == (expected, [])
-            assert (disk.path / "lake" / DAMAGED).exists() == (expected is before)
+            assert not (disk.path / "lake" / DAMAGED).exists()
 
 
 def test_setting_is_validated_before_a_write(spark, tmp_path, monkeypatch):

@@ -1,8 +1,8 @@
-"""Sync the commits of local tables to disk. Neither Spark nor delta-rs does.
+"""Sync the commits of local tables to disk, whichever engine has made them.
 
-Both publish a commit before its bytes are on disk, so a power failure can leave it incomplete. A table is therefore synced before
-and after each commit, which leaves at most the last one at risk, and all tables are synced before the ledger row that pins them.
-`torn_commits` removes an incomplete last commit.
+Spark publishes a commit before its bytes are on disk, so a power failure can leave it incomplete. A table is therefore synced
+before and after each commit, which leaves at most the last one at risk, and all tables are synced before the ledger row that pins
+them. `torn_commits` removes an incomplete last commit.
 """
 
 from __future__ import annotations
