@@ -195,12 +195,13 @@ def test_tables_that_get_no_pass(hosts, mend, paste, caplog, tmp_path):
 @pytest.mark.integration
 @pytest.mark.data_loss
 def test_pasted_key_that_is_not_unique_replaces_no_table(hosts, caplog, capsys):
-    """The warning suggests the first column. The table `events` has a key property, which the user has overruled."""
+    """The suggested column is no longer unique. The table `events` has a key property, which the user has overruled."""
     eu, us = hosts
     eu["lines"].create("SELECT 1 AS id, explode(array(1, 2)) AS line"), eu["events"].create(numbered(0, 1), KEYED)
     eu.replicate(keys={"events": False}), us.replicate()
     [(_, command)] = split_remedies(warnings(caplog)[0])
-    assert cli.run(shlex.split(command)[1:]) == 1 and "2 of its 2 rows is null or not unique" in capsys.readouterr().err
+    eu["lines"].sql("INSERT INTO $t VALUES (2, 1), (2, 2)")
+    assert cli.run(shlex.split(command)[1:]) == 1 and "4 of its 4 rows is null or not unique" in capsys.readouterr().err
     assert us.replicate() == {} and us["lines"].rows() == [(1, 1), (1, 2)]
     assert [each["key"] for each in Syncs(us.lake).tables()] == [[], []]
 

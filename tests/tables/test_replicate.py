@@ -54,8 +54,8 @@ def test_schema_is_copied_with_its_layout_and_follows_edits_rebuilds_and_drops(h
     ].items()
     sku = copy.spark.table(copy.name).schema["sku"]
     assert (sku.nullable, sku.metadata) == (False, {"comment": "it's the key"})
-    copy.sql("INSERT INTO $t (sku, region) VALUES ('pen', 'US')")
-    assert ("pen", "US", 7, 14, None) in copy.rows()
+    copy.sql("INSERT INTO $t (sku, region, number) VALUES ('pen', 'US', 100)")
+    assert ("pen", "US", 7, 14, 100) in copy.rows()
 
     eu.drop("events")
     eu["events"].create("SELECT 'view' AS type FROM range(0, 2, 1, 1)")
