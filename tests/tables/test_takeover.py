@@ -68,7 +68,9 @@ def test_statements_have_the_same_outcome_at_the_copy(spark, hosts):
         copy_all(eu, us)
         assert [each == FAILS for each in assert_same_outcomes(eu["t"], us["t"], QUERIES)] == [False] * 6 + [True] * 2
         upsert = "MERGE INTO $t AS t USING (SELECT 'AB' AS code, 'new' AS short) AS s ON t.code = rpad(s.code, 4)"
-        us["t"].sql(f"{upsert} WHEN MATCHED THEN UPDATE SET short = s.short", "INSERT INTO $t (code) VALUES ('IJ')")
+        with session_setting(spark, "spark.sql.readSideCharPadding", "false"):  # Delta resolves no such MERGE otherwise
+            us["t"].sql(f"{upsert} WHEN MATCHED THEN UPDATE SET short = s.short")
+        us["t"].sql("INSERT INTO $t (code) VALUES ('IJ')")
         us.replicate(), eu.replicate()
         assert eu["t"].rows() == us["t"].rows() and (eu.problems, us.problems) == ({}, {})
         assert outcome(eu["t"], "SELECT count(at), sum(n), max(short) FROM $t") == [(4, 28, "new")]
