@@ -11,6 +11,7 @@ from pfspark.lake.editing.edit_writer import append_edits
 from pfspark.lake.editing.edits import check_base, is_retry, resolve_item, submission_id, submit_edit
 from pfspark.lake.reading.item_body import read_body
 from pfspark.model import edit_ids
+from pfspark.model.bodies import within_limit
 from pfspark.model.constants import Action
 from pfspark.query.items.item_lookup import ItemLookup
 
@@ -192,8 +193,8 @@ class Items:
 def _body(body: Body) -> bytes:
     """Convert a body to bytes, encoding a string as UTF-8."""
     if not isinstance(body, str):
-        return bytes(body)
+        return within_limit(bytes(body))
     try:
-        return body.encode()
+        return within_limit(body.encode())
     except UnicodeEncodeError:
         raise UsageError(f"Cannot encode body {body[:60]!r} as UTF-8. Use valid UTF-8 text or bytes.") from None

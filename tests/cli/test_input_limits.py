@@ -10,11 +10,11 @@ from pathlib import Path
 
 import pytest
 
-from pfspark import cli
+from pfspark import Lake, cli
 from pfspark.cli import options
 from pfspark.cli.commands import items, sets
 from pfspark.config.files.documents import MAX_DEPTH, load_document, parse_toml
-from pfspark.errors import ScenarioError
+from pfspark.errors import ScenarioError, UsageError
 from pfspark.mail.files import split_mbox
 from pfspark.model.constants import MAX_BODY_BYTES
 
@@ -89,3 +89,8 @@ def test_excessive_gzip_expansion_is_refused(tmp_path: Path) -> None:
 def test_deeply_nested_option_stays_text() -> None:
     value = "{a.a.a.a.a.a.a.a.a.a=" * 200 + "1" + "}" * 200
     assert options.parse_policy([f"interval={value}"]) == {"interval": value}
+
+
+def test_oversized_body_is_refused_by_the_api(tmp_path: Path) -> None:
+    with pytest.raises(UsageError, match="larger than 64 MiB"):
+        Lake.create(tmp_path / "lake").post("A", "/F", bytes(MAX_BODY_BYTES + 1))

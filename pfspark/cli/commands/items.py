@@ -12,6 +12,7 @@ from pfspark.cli import options
 from pfspark.cli.commands.folders import PANEL
 from pfspark.cli.output import progress, screen
 from pfspark.errors import UsageError
+from pfspark.model.bodies import within_limit
 from pfspark.model.constants import MAX_BODY_BYTES
 from pfspark.model.units import counted, show_span
 
@@ -299,10 +300,4 @@ def _read_body(text: str | None, file: str | None) -> bytes:
 
 def _read_up_to_limit(source: BinaryIO) -> bytes:
     """Read a body, or raise UsageError as soon as it exceeds the limit. The source may be endless."""
-    body = source.read(MAX_BODY_BYTES + 1)
-    if len(body) > MAX_BODY_BYTES:
-        raise UsageError(
-            f"The body is larger than {MAX_BODY_BYTES // 2**20} MiB. Split it into several items, or import its directory with "
-            "`pfspark import DIR --as files`."
-        )
-    return body
+    return within_limit(source.read(MAX_BODY_BYTES + 1))
