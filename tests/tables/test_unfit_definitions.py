@@ -40,7 +40,7 @@ def has_part(table, text):
 
 
 def test_columns_that_forbid_nested_nulls_take_the_rows_of_other_sites(hosts, mend):
-    """Only another engine can require the parts of arrays and maps. The copies allow nulls."""
+    """Only another engine can require the parts of arrays and maps. The copies allow nulls there."""
     eu, us = hosts
     values = {
         "text": "a", "bytes": b"a", "flag": True, "ratio": -0.0, "whole": Decimal("1"), "part": Decimal("0.5"), "list": [1],
@@ -74,7 +74,9 @@ def test_columns_that_forbid_nested_nulls_take_the_rows_of_other_sites(hosts, me
     eu.replicate(tables=["address", "keyed"], refill=True), eu.replicate()
     assert not eu.problems and str(sorted(eu.contents().items())) == str(sorted(us.contents().items()))
 
-    us["address"].sql("UPDATE $t SET place.city = NULL WHERE id = 0")
+    with pytest.raises(Exception, match="pfspark_required_"):
+        us["address"].sql("UPDATE $t SET place.city = NULL WHERE id = 0")
+    us["address"].sql("UPDATE $t SET place = NULL WHERE id = 0")
     us["keyed"].sql("UPDATE $t SET numbers = array(NULL) WHERE id = 0")
     us["keyless"].sql("INSERT INTO $t SELECT entries, map('a', NULL), 8, numbers FROM $t WHERE id = 0")
     us.replicate(), eu.replicate()

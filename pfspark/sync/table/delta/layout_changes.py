@@ -157,6 +157,8 @@ def removals(table: UserTable, current: Layout, wanted: Layout) -> Iterator[Layo
     for name, value in current.properties.items():
         if wanted.properties.get(name) == value or name == COLUMN_MAPPING:  # removing a mapping would rewrite the table
             continue
+        if is_constraint(name) and name not in table.detail.properties:  # it only describes a nested NOT NULL
+            continue
         if name in _RETENTIONS and name in wanted.properties:  # the default that would hold meanwhile may be shorter
             continue
         clause = (

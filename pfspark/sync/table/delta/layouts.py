@@ -8,8 +8,9 @@ from typing import Any
 from pydantic import BaseModel, field_validator
 from pyspark.sql.types import NullType, StructField, StructType
 
+from pfspark.storage.delta.quoting import column
 from pfspark.sync.records import digest
-from pfspark.sync.table.delta import expressions, log_files, text_types
+from pfspark.sync.table.delta import expressions, log_files, nested_nulls, text_types
 from pfspark.sync.table.delta.details import CONSTRAINT_PREFIX, is_constraint, is_path_in, replicated_properties
 from pfspark.sync.table.delta.user_table import UserTable
 from pfspark.sync.table.rows import columns
@@ -18,6 +19,7 @@ KEY_PROPERTY = "pfspark.key"
 """The table property in which a user can name the key columns, separated by commas."""
 NOT_NULL_CHECK = "pfspark_not_null_"
 """The start of the name of a CHECK constraint that stands in for NOT NULL, where Delta cannot add that to a column."""
+_REQUIRED_FIELD = f"{CONSTRAINT_PREFIX}pfspark_required_"
 DEFAULT_EXPRESSION = "CURRENT_DEFAULT"
 _COPIED_PROPERTIES = frozenset(
     f"delta.{name}"
@@ -187,18 +189,30 @@ def read_layout(table: UserTable) -> Layout:
     logged, detail, declared = log_files.column_metadata(table), table.detail, table.projection.fields
     of_columns = {each.name.lower(): _column_layout(table, each, (logged or {}).get(each.name, {})) for each in declared}
     stand_ins = CONSTRAINT_PREFIX + NOT_NULL_CHECK
+    properties = {name: value for name, value in detail.properties.items() if not name.startswith(stand_ins)}
     hides_generation = logged is None and "generatedColumns" in detail.features
     layout = Layout(
         partition_columns=tuple(detail.partition_columns),
         clustering_columns=tuple(detail.clustering_columns),
         clusters_automatically=detail.clusters_automatically,
         comment=detail.comment or None,
-        properties={name: value for name, value in detail.properties.items() if not name.startswith(stand_ins)},
+        properties=_required_fields(declared) | properties,
         columns={name: each for name, each in of_columns.items() if each != ColumnLayout()},
         void_columns={each.name: index for index, each in enumerate(declared) if isinstance(each.dataType, NullType)},
         unknown=(*_void_fields(declared), *["any generated columns (the source's catalog hides them)"] * hides_generation),
     )
     return layout if table.name.columns is None else restricted(layout, table.schema, detail.local_columns)
+
+
+def _required_fields(declared: StructType) -> dict[str, str]:
+    """Return a CHECK constraint for each field of a struct that is NOT NULL. Unlike that, it can be added to any table.
+
+    It accepts a null struct, which other engines than Spark write.
+    """
+    found = (each for field in declared for each in nested_nulls.requirements(field, column(field.name)))
+    paths = [each.path for each in found if len(each.path) > 1 and not each.is_in_collection]
+    conditions = (f"{column(*path[:-1])} IS NULL OR {column(*path)} IS NOT NULL" for path in paths)
+    return {_REQUIRED_FIELD + _digest(each.lower()): expressions.with_uniform_spaces(each) for each in conditions}
 
 
 def read_texts(table: UserTable) -> Layout:
@@ -227,14 +241,14 @@ def restricted(layout: Layout, schema: StructType, local: Collection[str]) -> La
     return layout.model_copy(update={"properties": replicated_properties(layout.properties, schema, local)})
 
 
-def not_null_check(column: str) -> str:
+def not_null_check(name: str) -> str:
     """Return the name of the constraint that stands in for NOT NULL on a column."""
-    return f"{NOT_NULL_CHECK}{digest(column.lower())[:8]}"
+    return f"{NOT_NULL_CHECK}{digest(name.lower())[:8]}"
 
 
-def has_not_null_check(table: UserTable, column: str) -> bool:
+def has_not_null_check(table: UserTable, name: str) -> bool:
     """Return whether a constraint stands in for NOT NULL on a column."""
-    return CONSTRAINT_PREFIX + not_null_check(column) in table.detail.properties
+    return CONSTRAINT_PREFIX + not_null_check(name) in table.detail.properties
 
 
 def _void_fields(declared: StructType) -> Iterator[str]:
