@@ -502,21 +502,26 @@ def test_spark_writes_if_hard_links_are_unsupported(spark: SparkSession, tmp_pat
 
 
 COUNT_THREADS = """
-import os, sys
+import sys, time
 import pyarrow as pa
 import pyarrow.compute as pc
 from pathlib import Path
 from pfspark.storage.delta import delta_rs as native
 
+def threads():
+    time.sleep(0.5)  # a new thread has its parent's name at first
+    names = (each.read_text() for each in Path("/proc/self/task").glob("*/comm"))
+    return sum(not each.startswith(("tokio", "jemalloc")) for each in names)  # delta-rs starts these on demand
+
 schema, place = pa.schema([("n", pa.int64())]), Path(sys.argv[1])
 native.create(place, schema, {"n": "a number"}, "a number", {})
 for n in range(3):
     native.append(place, pa.table({"n": [n]}, schema), None)
-native.dataset(place, None, pc.field("n") > 1)  # delta-rs starts its own threads
-before = len(os.listdir("/proc/self/task"))
+native.dataset(place, None, pc.field("n") > 1)
+before = threads()
 rows = native.read(place, schema)
 few = native.read(place, schema, None, pc.field("n") > 1)
-print(sorted(rows["n"].to_pylist()), few["n"].to_pylist(), len(os.listdir("/proc/self/task")) - before)
+print(sorted(rows["n"].to_pylist()), few["n"].to_pylist(), threads() - before)
 """
 
 
