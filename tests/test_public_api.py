@@ -17,7 +17,7 @@ from pfspark.cli import run
 
 ROOT = Path(__file__).parents[1]
 USER_DOCS = ("README.md", "pfspark/docs/*.md", "notebooks/*.py", "conf/**/*.*")
-TABLE_PROPERTIES = {"pfspark.key", "pfspark.otherWriters"}
+TABLE_PROPERTIES = {"pfspark.key", "pfspark.otherWriters", "pfspark.partitionTimeZone"}
 LOGGERS = {"pfspark.spark.plan_reuse", "pfspark.sync.activity"}
 FILE_SUFFIXES = (".py", ".service", ".timer", ".toml")
 OWNERS = {"Lake": "pfspark.Lake", "lake": "pfspark.Lake", "cnset": "pfspark.cnset", "cntext": "pfspark.cntext"}

@@ -19,7 +19,7 @@ def change_set(chain):
 
 def in_order(spark, manifests, cursor=0):
     batches = [
-        ("F", each.id, each.writer, f"A:{cn}", each.id, 1, each.model_dump_json(), None) for cn, each in enumerate(manifests)
+        ("F", each.id, each.writer, f"A:{cn}", each.id, 1, each.model_dump_json(), None, 8) for cn, each in enumerate(manifests)
     ]
     cursors = frame_of(spark, [("F", "A~1", cursor)], change_sets.CURSORS)
     rows = change_sets.in_order(frame_of(spark, batches, change_sets.BATCHES), cursors=cursors).collect()
