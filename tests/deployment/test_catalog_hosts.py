@@ -15,9 +15,9 @@ MAX_QUERIES = {"sending pass": 35, "sending round": 35, "pulling round": 45, "wr
 """The limits for one changed row."""
 
 
-def run_script(service, name):
+def run_script(service, name, **env):
     command = compute.command("serverless", service, Path(compute.__file__).with_name(name))
-    done = subprocess.run(command, env=environment(), capture_output=True, text=True)
+    done = subprocess.run(command, env=environment(**env), capture_output=True, text=True)
     assert done.returncode == 0, done.stderr[-5000:]
     print(done.stdout)
     return json.loads(done.stdout.splitlines()[-1])
@@ -26,6 +26,11 @@ def run_script(service, name):
 @pytest.fixture(scope="module")
 def seen(service):
     return run_script(service, "catalog_hosts.py")
+
+
+@pytest.fixture(scope="module")
+def conflict(service):
+    return run_script(service, "catalog_hosts.py", WITH_CONFLICT="1")
 
 
 def test_table_is_copied_and_updated(seen):
@@ -44,19 +49,22 @@ def test_schema_is_replicated_and_an_unchanged_table_takes_one_query(seen):
     assert seen["queries"]["idle call"] - seen["queries"]["idle call without a table"] == 1, seen["queries"]
 
 
-def test_tables_and_conflicts_are_listed_by_name(seen):
-    assert seen["tables"] == [[f"{seen['schema']}.events", [], 2, 0], [f"{seen['schema']}.products", ["id"], 3, 1]]
-    assert seen["conflicts"] == [[0, "eu", "eu"]]
+@pytest.mark.exhaustive
+def test_tables_and_conflicts_are_listed_by_name(conflict):
+    assert conflict["tables"] == [[f"{conflict['schema']}.events", [], 2, 0], [f"{conflict['schema']}.products", ["id"], 3, 1]]
+    assert conflict["conflicts"] == [[0, "eu", "eu"]]
 
 
-def test_loser_is_shown_beside_the_winner_and_kept(seen):
-    assert seen["settled"] == [["eu", "us", ["v"]], 1, {"products": {"rows_written": 1}}]
+@pytest.mark.exhaustive
+def test_loser_is_shown_beside_the_winner_and_kept(conflict):
+    assert conflict["settled"] == [["eu", "us", ["v"]], 1, {"products": {"rows_written": 1}}]
 
 
-def test_wait_reads_the_other_lake_as_a_share(seen):
+@pytest.mark.exhaustive
+def test_wait_reads_the_other_lake_as_a_share(conflict):
     """At first, the other site excludes `events` and lacks an update of `products`."""
-    assert seen["lacking"] == [["eu", False, False], ["eu", False, True]]
-    assert seen["arrived"] == [[True, 0], [True, 1]]
+    assert conflict["lacking"] == [["eu", False, False], ["eu", False, True]]
+    assert conflict["arrived"] == [[True, 0], [True, 1]]
 
 
 @pytest.mark.exhaustive

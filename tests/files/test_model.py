@@ -16,11 +16,10 @@ import pytest
 from pfspark.lake import Lake
 from tests.support.file_sync import contents, put
 from tests.support.hosts import Sites, declaration
-from tests.support.selection import only
 from tests.support.shortcuts import without_shortcuts
 from tests.support.syncs import Killed, killing, sync
 
-pytestmark = [pytest.mark.integration, pytest.mark.data_loss]
+pytestmark = [pytest.mark.exhaustive, pytest.mark.data_loss]
 
 CHANGES = 25
 """How many changes precede a pass."""
@@ -165,7 +164,7 @@ def run_pass(lake, root, store, rng, patterns):
     return False
 
 
-@pytest.mark.parametrize("seed", only(1, among=range(1, 6)))
+@pytest.mark.parametrize("seed", range(1, 6))
 def test_directories_converge_and_keep_all_content(seed, spark, tmp_path):
     """In each turn, each site has one pass and one flush. C starts with a copy of the tree."""
     turns, roots = 2 if seed == 1 else 4, {store: tmp_path / f"share {store}" for store in "ABC"}

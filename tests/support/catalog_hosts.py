@@ -1,6 +1,7 @@
 """Replicate a table and a schema between two hosts whose lakes are in a catalog. `compute.py` runs this, and it prints JSON."""
 
 import json
+import os
 from datetime import timedelta
 from uuid import uuid4
 
@@ -71,18 +72,26 @@ results.append(counted("idle call", lambda: replicate("eu")))
 replicate("eu", exclude="events")  # this records the exclusion
 results.append(counted("idle call without a table", lambda: replicate("eu", exclude="events")))
 
-for host in lakes:  # the second update wins
-    spark.sql(f"UPDATE {tables[host]} SET v = '{host}' WHERE id = 0")
-replicate("eu", tables="products"), replicate("us", tables="products")
-overview = {
-    "schema": f"{prefix}_us_data",
-    "tables": [[each[name] for name in ("table", "key", "rows", "conflicts")] for each in Syncs(lakes["us"]).tables()],
-    "conflicts": lakes["us"].table_conflicts("products").select("id", "v", "_store").collect(),
-}
-overview["lacking"] = [[each["site"], each["arrived"], each["lag_s"] is not None] for each in Syncs(lakes["us"]).peers()]
-replicate("eu")
-with shared(spark, f"{prefix}_eu"):
-    overview["arrived"] = [[each["arrived"], each["conflicts"]] for each in lakes["us"].wait_for_tables(at_most=timedelta(0))]
-pairs = lakes["us"].table_conflicts("products", winners=True).select("v", "_winner.v", "_differs").collect()
-overview["settled"] = [*pairs, lakes["us"].settle_conflicts("products", "loser", "id = 0"), replicate("us", tables="products")]
+
+def conflict():
+    """Make a conflict, and return what is seen as it is listed, awaited and settled."""
+    for host in lakes:  # the second update wins
+        spark.sql(f"UPDATE {tables[host]} SET v = '{host}' WHERE id = 0")
+    replicate("eu", tables="products"), replicate("us", tables="products")
+    overview = {
+        "schema": f"{prefix}_us_data",
+        "tables": [[each[name] for name in ("table", "key", "rows", "conflicts")] for each in Syncs(lakes["us"]).tables()],
+        "conflicts": lakes["us"].table_conflicts("products").select("id", "v", "_store").collect(),
+    }
+    overview["lacking"] = [[each["site"], each["arrived"], each["lag_s"] is not None] for each in Syncs(lakes["us"]).peers()]
+    replicate("eu")
+    with shared(spark, f"{prefix}_eu"):
+        overview["arrived"] = [[each["arrived"], each["conflicts"]] for each in lakes["us"].wait_for_tables(at_most=timedelta(0))]
+    pairs = lakes["us"].table_conflicts("products", winners=True).select("v", "_winner.v", "_differs").collect()
+    settled = lakes["us"].settle_conflicts("products", "loser", "id = 0")
+    overview["settled"] = [*pairs, settled, replicate("us", tables="products")]
+    return overview
+
+
+overview = conflict() if os.environ.get("WITH_CONFLICT") else {}
 print(json.dumps({"counts": counts, "rows": copied, "results": results, "events": events, "queries": queries, **overview}))

@@ -20,7 +20,6 @@ import pytest
 from pfspark.lake.record_queries import status_records
 from pfspark.lake.syncs import Syncs
 from tests.support.hosts import THREE, Sites, declaration
-from tests.support.selection import only
 from tests.support.shortcuts import without_shortcuts
 from tests.support.spark_calls import before_each_call
 from tests.support.syncs import Killed, held, killing
@@ -28,7 +27,7 @@ from tests.support.table_statements import KEY, Layout, Statements, as_table
 from tests.support.table_sync import FOLDER, Copy
 from tests.support.table_users import Table, Users
 
-pytestmark = [pytest.mark.integration, pytest.mark.data_loss]
+pytestmark = [pytest.mark.exhaustive, pytest.mark.data_loss]
 
 
 class Event(StrEnum):
@@ -305,7 +304,7 @@ class Story:
         return remaining
 
 
-@pytest.mark.parametrize("case", only(CASES[0], among=CASES), ids=lambda case: case.name)
+@pytest.mark.parametrize("case", CASES, ids=lambda case: case.name)
 def test_tables_converge_and_account_for_every_value(low_thresholds, case, spark, tmp_path):
     declared = declaration(tmp_path, THREE, {FOLDER: ["PFS1", "PFS2", "PFS3"]}, backfill_timeouts_remote=["1s", "5s", "5s"])
     del declared["start"]
