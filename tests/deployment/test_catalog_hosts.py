@@ -88,3 +88,10 @@ def test_declared_sites_writers_and_columns_hold(service):
     seen = run_script(service, "catalog_sharing.py")
     assert seen["results"] == [{"rows_sent": 1}, {"rows_written": 1}, {}, {"rows_sent": 1}, {"rows_written": 1}, *[{}] * 4]
     assert seen["rows"] == {"eu": [[1, "DE", "secret"]], "us": [[1, "DE"]]} and seen["records"] == 0
+
+
+@pytest.mark.exhaustive
+def test_copy_has_the_types_defaults_and_constraints_of_its_source(service):
+    seen = run_script(service, "catalog_takeover.py")
+    assert not any(seen["problems"]) and seen["refused"] == [True, True, False]
+    assert seen["rows"] == [[code, "2026-01-05 12:00:00", 7] for code in ("AB  ", "CD  ")]

@@ -187,6 +187,13 @@ def test_deepest_column_arrives_and_a_deeper_one_is_refused_by_name(hosts):
     assert us["deep"].rows() == eu["deep"].rows() and us.problems.keys() <= {"deeper"}
 
 
+@pytest.mark.exhaustive
+def test_table_with_too_many_columns_is_refused(hosts):
+    eu, _ = hosts
+    define(eu["t"], ", ".join(f"c{each} INT" for each in range(columns.MAX_COLUMNS + 1)))
+    assert eu.replicate() == {} and "has 5,001 columns, and at most 5,000" in eu.problems["t"]
+
+
 def test_text_of_another_site_is_no_type():
     texts = {"": "CHAR(4)", "/a": "STRING COLLATE x) --", "/b": "STRING COLLATE UNICODE_CI", "/c": "INT"}
     assert ColumnLayout(texts=texts).texts == {"": "CHAR(4)", "/b": "STRING COLLATE UNICODE_CI"}

@@ -46,7 +46,7 @@ class Projection:
     @cached_property
     def schema(self) -> StructType:
         """The portable schema of the `fields`. RefusedError is raised if they cannot be replicated."""
-        columns.require_shallow(self.fields)
+        columns.require_within_limits(self.fields)
         return columns.portable(self.fields)
 
     @property

@@ -20,6 +20,8 @@ TEXTS = (T.StringType, T.CharType, T.VarcharType)
 MAX_PRECISION = 38
 MAX_NESTING = 60
 """The most levels of structs and arrays in a column, where a map counts twice. Arrow allows 64, and a batch needs a few."""
+MAX_COLUMNS = 5_000
+"""The most columns that were tested. Spark spends minutes on planning each pass over such a table."""
 LENGTH_METADATA = "__CHAR_VARCHAR_TYPE_STRING"
 _GEOSPATIAL_TYPES = ("geometry", "geography")
 """Spark can neither hash nor compare their values. PySpark 4.0 has no classes for them."""
@@ -60,8 +62,13 @@ def portable(schema: T.StructType, path: Path = ()) -> T.StructType:
     return T.StructType([T.StructField(each.name, portable_type(each.dataType, (*path, each.name))) for each in stored])
 
 
-def require_shallow(schema: T.StructType) -> None:
-    """Raise RefusedError if a column is nested more deeply than a batch can store."""
+def require_within_limits(schema: T.StructType) -> None:
+    """Raise RefusedError if there are too many columns, or if one is nested more deeply than a batch can store."""
+    if len(schema) > MAX_COLUMNS:
+        raise RefusedError(
+            f"The table has {len(schema):,} columns, and at most {MAX_COLUMNS:,} can be replicated. List fewer `columns` in the "
+            "organization's file, or split the table."
+        )
     for field in (each for each in schema if _nesting(each.dataType) > MAX_NESTING):
         raise RefusedError(
             f"Column {field.name} has {_nesting(field.dataType)} levels of nesting, and at most {MAX_NESTING} can be replicated. "
