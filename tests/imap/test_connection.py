@@ -14,7 +14,7 @@ from hypothesis import given, seed
 from hypothesis import strategies as st
 
 from pfspark import cli
-from pfspark.errors import ImapError, ImapRefusedError
+from pfspark.errors import ImapError, ImapRefusedError, ImapUnavailableError
 from pfspark.model.paths import escape_name
 from pfspark.sync.control.exclusion import exclusive
 from pfspark.sync.imap import connection, login
@@ -22,7 +22,7 @@ from pfspark.sync.imap.endpoint import Endpoint, Secret, tls_context
 from pfspark.sync.imap.messages import Outgoing
 from pfspark.sync.imap.names import Names
 from tests.support import imap_server
-from tests.support.syncs import mail, subjects
+from tests.support.syncs import cut_every, mail, subjects
 
 SECRET = 'wr"ong-sécret'
 
@@ -114,6 +114,14 @@ def test_token_login(server, monkeypatch):
     monkeypatch.setenv("PFSPARK_IMAP_TOKEN", imap_server.TOKEN)
     with connect(server.url) as session:
         assert session.supports("UIDPLUS")
+
+
+@pytest.mark.integration
+def test_connection_that_ends_during_the_login_is_no_wrong_password(server):
+    with server.proxied() as proxy:
+        proxy.fault = cut_every(1, rb"AUTHENTICATE")
+        with pytest.raises(ImapUnavailableError, match="Run the sync again"), connect(proxy.url) as session:
+            session.connect()
 
 
 @pytest.mark.integration

@@ -111,7 +111,8 @@ def translated(endpoint: Endpoint, secret: Secret) -> Iterator[None]:
         cause = re.sub(r"""\Ab(['"])(.*)\1\Z""", r"\2", text).rstrip(".")
         if isinstance(error, IMAPClientReadOnlyError):
             raise ReadOnlyError(cause) from None
-        if isinstance(error, IMAPClientAbortError | OSError):
+        is_cut_login = isinstance(error.__context__, IMAPClientAbortError) and cause.startswith("socket error")
+        if isinstance(error, IMAPClientAbortError | OSError) or is_cut_login:  # the library takes that for a wrong password
             raise DisconnectedError(f"The connection to {server} failed: {cause}. Run the sync again to resume.", cause) from None
         raise refusal(endpoint, cause) from None
 
