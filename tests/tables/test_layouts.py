@@ -88,6 +88,7 @@ def test_columns_that_need_table_features_arrive(copies, pair):
     """The sync has created B's table, and a user C's. The last column's name would be replaced in SQL text."""
     a, b, c = copies
     c.create("SELECT * FROM VALUES (0, 'old') AS rows(id, v)").sync()
+    c.sql("UPDATE $t SET v = 'c' WHERE id = 0"), c.send(), a.sync(), b.sync()  # with a second writer, a rebuild is sent as edits
     row = "SELECT 1, 'new', TIMESTAMP_NTZ'2026-01-05', parse_json('1'), 1, 2, 3, named_struct('$\\{env:HOME}', 4)"
     names = "id", "v", "local", "details", "a b", "a`b", "_change_type", "${env:HOME}"
     rows = a.spark.sql(row).toDF(*names).writeTo(a.name).using("delta")
