@@ -188,10 +188,15 @@ def test_deepest_column_arrives_and_a_deeper_one_is_refused_by_name(hosts):
 
 
 @pytest.mark.exhaustive
-def test_table_with_too_many_columns_is_refused(hosts):
-    eu, _ = hosts
+def test_table_with_too_many_columns_is_refused_until_fewer_are_listed(hosts):
+    eu, us = hosts
     define(eu["t"], ", ".join(f"c{each} INT" for each in range(columns.MAX_COLUMNS + 1)))
     assert eu.replicate() == {} and "has 5,001 columns, and at most 5,000" in eu.problems["t"]
+    eu["t"].sql("INSERT INTO $t (c0, c1, c2) VALUES (0, 1, 2)")
+    for each in hosts:
+        each.declare(tables={"t": {"key": "c0", "columns": ["c0", "c1"]}})
+    assert (eu.replicate(), us.replicate()) == ({"t": {"rows_sent": 1}}, {"t": {"rows_written": 1}})
+    assert us["t"].rows() == [(0, 1)]
 
 
 def test_text_of_another_site_is_no_type():

@@ -21,7 +21,7 @@ MAX_PRECISION = 38
 MAX_NESTING = 60
 """The most levels of structs and arrays in a column, where a map counts twice. Arrow allows 64, and a batch needs a few."""
 MAX_COLUMNS = 5_000
-"""The most columns that were tested. Spark spends minutes on planning each pass over such a table."""
+"""The most columns that were tested. One changed row of such a table takes minutes."""
 LENGTH_METADATA = "__CHAR_VARCHAR_TYPE_STRING"
 _GEOSPATIAL_TYPES = ("geometry", "geography")
 """Spark can neither hash nor compare their values. PySpark 4.0 has no classes for them."""
