@@ -16,7 +16,7 @@ def fingerprints(spark, *sources):
     return [row[1:] for row in sorted(session_for_rows(spark, BULK_ROWS).sql(" UNION ALL ".join(parts)).collect())]
 
 
-@pytest.mark.exhaustive
+@pytest.mark.integration
 @pytest.mark.data_loss
 def test_large_tables_are_verified_after_each_event_of_their_life(hosts, spark):
     eu, us = hosts
