@@ -19,6 +19,7 @@ from tests.support.decoded_files import remember_decoded_files
 from tests.support.hadoop_settings import trim_hadoop_configuration
 from tests.support.inline_tasks import run_tasks_inline
 from tests.support.job_history import stop_recording_queries
+from tests.support.journal import Journal
 from tests.support.lake_fixtures import (
     busy_lake_path,
     copy_busy_lake,
@@ -101,6 +102,8 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     group.addoption("--exhaustive", action="store_true", help="also run the CI set and the release set")
     group.addoption("--require-guards", action="store_true", help="fail a data_loss test that would be skipped")
     group.addoption("--timeline", action="store_true", help="print failures at once, and the time and rounds of each file")
+    group.addoption("--only", type=Path, help="run only the selected tests whose node IDs are the lines of this file")
+    group.addoption("--journal", type=Path, help="append the outcome of each test to this file, as a line of JSON")
     group.addoption("--s3", action="store_true", help="also run the tests that start an S3 server on loopback")
     group.addoption("--older-spark", action="store_true", help="also run the tests that install Spark 4.0 and 4.1")
     group.addoption(
@@ -122,6 +125,8 @@ def pytest_configure(config: pytest.Config) -> None:
         config.option.campaign_orgs = 100 if config.getoption("--exhaustive") else 50
     if config.getoption("--timeline"):
         config.pluginmanager.register(Timeline(config))
+    if config.getoption("--journal") and not hasattr(config, "workerinput"):
+        config.pluginmanager.register(Journal(config.getoption("--journal")))
     if config.getoption("--require-guards"):
         config.pluginmanager.register(RequiredGuards())
     if config.getoption("--without-native"):
@@ -141,8 +146,10 @@ def pytest_itemcollected(item: pytest.Item) -> None:
 @pytest.hookimpl(trylast=True)  # after `-k` and `-m`, so the order depends only on the tests that run
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     """Deselect the test sets that were not requested, and order the remaining tests for xdist."""
-    config.hook.pytest_deselected(items=[item for item in items if not is_selected(item)])
-    items[:] = sorted(filter(is_selected, items), key=position)
+    listed = {*file.read_text().splitlines()} if (file := config.getoption("--only")) else None
+    runs = {item: is_selected(item) and (listed is None or item.nodeid in listed) for item in items}
+    config.hook.pytest_deselected(items=[item for item in items if not runs[item]])
+    items[:] = sorted(filter(runs.get, items), key=position)
     # The garbage collector would otherwise run after every 700 allocations, and keep visiting all modules and tests.
     gc.set_threshold(20_000)
     gc.freeze()

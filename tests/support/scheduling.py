@@ -27,6 +27,12 @@ def uses_shared_run(file: Path) -> bool:
     return "def shared_run_scenarios(" in file.read_text()
 
 
+def scope_of(root: Path, nodeid: str) -> str:
+    """Return the name of the group of tests that share a test's fixtures, and therefore run in the same process."""
+    file = nodeid.partition("::")[0]
+    return "shared run" if uses_shared_run(root / file) else file
+
+
 def position(item: pytest.Item) -> tuple[bool, int, Path]:
     """Return the sort key of a test."""
     directory = item.path.relative_to(Path(__file__).parents[1]).parts[0]
@@ -42,8 +48,7 @@ class FromBothEnds(LoadScopeScheduling):
         super().__init__(config, log)
 
     def _split_scope(self, nodeid: str) -> str:
-        file = nodeid.partition("::")[0]
-        return "shared run" if uses_shared_run(self.config.rootpath / file) else file
+        return scope_of(self.config.rootpath, nodeid)
 
     def _assign_work_unit(self, node: WorkerController) -> None:
         if self.nodes.index(node) % 2:
