@@ -21,6 +21,7 @@ from pfspark.model.constants import (
     TaskKind,
 )
 from pfspark.model.keys import CHANGE_KEY, OBJECT_KEY, ORIGIN_KEY, REPLICA_KEY, REPLICA_ORIGIN_KEY, STORE_KEY
+from pfspark.rules.cycles import round_up_to_cycle
 from pfspark.rules.suspension import is_suspended_content
 from pfspark.spark.graph.dag import Pushdown, rule
 
@@ -136,19 +137,13 @@ def _next_cycle(since: Column, start: Column, interval_s: Column, schedule: Colu
     The schedule has the form `opens-closes,...`, in minutes of the week. If the next opening of every slot contains no cycle, the
     first cycle after the earliest opening is used.
     """
-
-    def round_up_to_cycle(micros: Column) -> Column:
-        start_micros = F.unix_micros(start)
-        interval_micros = interval_s * 1_000_000
-        return start_micros + F.ceil((micros - start_micros) / interval_micros).cast("bigint") * interval_micros
-
-    first_cycle = round_up_to_cycle(F.unix_micros(since))
+    first_cycle = round_up_to_cycle(F.unix_micros(since), start, interval_s)
 
     def cycle_for_slot(slot: Column) -> Column:
         (opens, closes), is_open = _bounds(slot), _is_open(slot, first_cycle)
         wait_minutes = F.pmod(opens - _minute_of_week(first_cycle), F.lit(WEEK))
         opens_at = F.floor(first_cycle / 60_000_000).cast("bigint") * 60_000_000 + wait_minutes * 60_000_000
-        cycle = F.when(is_open, first_cycle).otherwise(round_up_to_cycle(opens_at))
+        cycle = F.when(is_open, first_cycle).otherwise(round_up_to_cycle(opens_at, start, interval_s))
         misses_slot = ~is_open & (cycle >= opens_at + (closes - opens) * 60_000_000)
         return F.struct(misses_slot.alias("misses_slot"), cycle.alias("cycle"))
 

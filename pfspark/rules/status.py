@@ -12,6 +12,7 @@ from pfspark import cnset
 from pfspark.model.constants import HIERARCHY, LIVE, Entry, Flag, Listing, MessageType, ReplicaStatus
 from pfspark.model.keys import MESSAGE_KEY, REPLICA_KEY, REPLICA_ORIGIN_KEY
 from pfspark.rules import sites
+from pfspark.rules.cycles import round_up_to_cycle
 from pfspark.rules.timeouts import MAX_STATUS_RETRIES, TIMEOUTS, timeout
 from pfspark.spark.graph.dag import rule
 
@@ -275,12 +276,17 @@ def restart_timer(changed: DataFrame, *, clock: DataFrame) -> DataFrame:
 
     Every change restarts the wait. If the policy has fixed times of day (`status_clock_s`), the status waits for the next one.
 
+    A `flush` sends early what its cycle would have sent, and the wait starts with that cycle. Further flushes before then leave
+    the task as it is, so their rounds need not write it.
+
     Source: R136, R137.
     """
-    policy = clock.select("org", "now", "status_after_s", "status_clock_s")
+    cycle = F.timestamp_micros(round_up_to_cycle(F.unix_micros("now"), F.col("start"), F.col("interval_s")))
+    since = F.when(F.col("flush"), cycle).otherwise(F.col("now")).alias("since")
+    policy = clock.select("org", since, "status_after_s", "status_clock_s")
     with_policy = changed.select(*REPLICA_KEY).distinct().join(policy, "org")
-    earliest = F.timestamp_add("SECOND", F.col("status_after_s"), F.col("now"))
-    return with_policy.select(*REPLICA_KEY, F.col("now").alias("since"), _next_status_time(earliest).alias("due"))
+    earliest = F.timestamp_add("SECOND", F.col("status_after_s"), F.col("since"))
+    return with_policy.select(*REPLICA_KEY, "since", _next_status_time(earliest).alias("due"))
 
 
 def _next_status_time(earliest: Column) -> Column:

@@ -19,6 +19,10 @@ if TYPE_CHECKING:
 
 NOW = datetime(2026, 1, 5, 12, tzinfo=UTC)
 KEY = "org string, store string, folder string"
+TIMER_CLOCK = (
+    "org string, now timestamp, status_after_s bigint, status_clock_s array<bigint>, start timestamp, interval_s bigint, "
+    "flush boolean"
+)
 REPORTS = f"{KEY}, entry string, about string, origin string, cn_min bigint, cn_max bigint"
 RANGES = f"{KEY}, origin string, cn_min bigint, cn_max bigint"
 STATUS = "array<struct<about:string,entry:string,origin:string,cn_min:bigint,cn_max:bigint>>"
@@ -132,12 +136,21 @@ def test_rule_with_more_responders_wins(spark: SparkSession, by_list: str, by_re
 )
 def test_unsolicited_status_is_due_a_day_after_the_last_change(spark: SparkSession, clock: list[int], due: str) -> None:
     """If the policy has fixed times of day, it waits for the next one."""
-    policy = frame_of(
-        spark, [("o", NOW, 86_400, clock)], "org string, now timestamp, status_after_s bigint, status_clock_s array<bigint>"
-    )
+    policy = frame_of(spark, [("o", NOW, 86_400, clock, NOW, 900, None)], TIMER_CLOCK)
     changed = frame_of(spark, [("o", "ME", "F")] * 2, KEY)
     [row] = status.restart_timer(changed, clock=policy).collect()
     assert row["due"] == datetime.fromisoformat(due)
+
+
+def test_flushes_within_one_cycle_set_the_same_timer(spark: SparkSession) -> None:
+    minutes = {"early": 1, "late": 14, "on the cycle": 15, "next": 16}
+    rows = [(org, NOW + timedelta(minutes=each), 3_600, [], NOW, 900, True) for org, each in minutes.items()]
+    changed = frame_of(spark, [(org, "ME", "F") for org in minutes], KEY)
+    found = status.restart_timer(changed, clock=frame_of(spark, rows, TIMER_CLOCK)).toArrow().to_pylist()
+    timers = {
+        row["org"]: [(row[name] - NOW.astimezone(UTC)) // timedelta(minutes=1) for name in ("since", "due")] for row in found
+    }
+    assert timers == {"early": [15, 75], "late": [15, 75], "on the cycle": [15, 75], "next": [30, 90]}
 
 
 def test_change_restarts_the_status_timer(spark: SparkSession) -> None:
@@ -193,8 +206,7 @@ def test_repeated_status_backs_off_exponentially(repeated: Mapping[str, list[Row
 def test_unsolicited_status_is_scheduled_before_1970(spark: SparkSession) -> None:
     now = datetime(1969, 12, 31, 11, 59, 7, 5, tzinfo=UTC)
     times = {"any time": [], "next day": [21_600], "same day": [4200, 86_000]}
-    ddl = "org string, now timestamp, status_after_s bigint, status_clock_s array<bigint>"
-    clock = frame_of(spark, [(org, now, 300, seconds) for org, seconds in times.items()], ddl)
+    clock = frame_of(spark, [(org, now, 300, seconds, NOW, 900, False) for org, seconds in times.items()], TIMER_CLOCK)
     found = status.restart_timer(frame_of(spark, [(org, "ME", "F") for org in times], KEY), clock=clock)
     assert {row["org"]: row["due"] for row in found.toArrow().to_pylist()} == {
         "any time": datetime(1969, 12, 31, 12, 4, 7, 5, tzinfo=UTC),
