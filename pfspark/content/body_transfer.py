@@ -124,13 +124,22 @@ def copy_from_period(
     Neither lake's older files are read. A body is skipped if the target has stored it since, as an interrupted pull does. If the
     target has had it for longer, it gets a second row, like a body that is posted twice.
     """
-    candidates, own = added_between(offered_content(source), *period), content_of(target)
-    locations = _locate(evaluator, candidates, hashes)
+
+    def locate(snapshot: Snapshot) -> tuple[Relation, pa.Table]:
+        in_period = added_between(offered_content(snapshot), *period)
+        return in_period, _locate(evaluator, in_period, hashes)
+
+    candidates, locations = source.optimistically(locate)
     if not locations.num_rows:
         return hashes
-    since = None if own.is_cached else pc.min(locations["at"]).as_py()
+
+    def find_stored(snapshot: Snapshot) -> tuple[datetime | None, Relation]:
+        own = content_of(snapshot)
+        since = None if own.is_cached else pc.min(locations["at"]).as_py()
+        return since, evaluator.run_few(evaluator.matching(_added_since(own, since).select(HASHES), hashes).fetched().node)
+
     # Usually none is stored, which saves the queries for pending purges.
-    stored = evaluator.run_few(evaluator.matching(_added_since(own, since).select(HASHES), hashes).fetched().node)
+    since, stored = target.optimistically(find_stored)
     lacking = hashes if stored.is_empty else lacking_hashes(evaluator, target, hashes, since=since)
     return _copy_located(evaluator, candidates, locations, target, lacking, dry_run=dry_run)
 

@@ -198,7 +198,7 @@ def _disconnecting(context: LakeContext, stores: Iterable[str]) -> Iterator[None
 
 def _warn_about_unsent(context: LakeContext) -> None:
     """Warn about the changes that a flush has left unsent."""
-    with context.pinned():
+    with context.pinned(context.runner.last_head()):  # the flush has just checked the lake
         lookup, orgs, stores = context.current(), context.directory("organizations"), context.directory("stores")
     may_hold_back = any(row["suspended"] for row in orgs.values()) or any(row["schedule"] is not None for row in stores.values())
     if may_hold_back or lookup.exists("folder_properties", property="schedule"):  # otherwise Spark need not be started

@@ -30,9 +30,9 @@ READERS = 4
 def advance(state: ReplicationState, clocks: Clocks) -> dict[str, Relation]:
     """Run a round and apply it to `state`. Return its outputs (`round_data.RoundOutputs`) and the new rows of the state tables.
 
-    `clocks` has the time and policy of each organization that takes part.
+    `clocks` has the time and policy of each organization that takes part. The result also has the `recipient_hosts`.
     """
-    outputs = vars(pipeline.graph())
+    outputs = vars(pipeline.graph()) | {"recipient_hosts": find_recipient_hosts()}
     # The update of `agenda` has the same rows as that output, so one step computes both.
     nodes = {name: rows for name, rows in outputs.items() if name != "agenda"}
     results = preview(state, clocks, nodes | {f"next {name}": update for name, update in update_state().items()})
@@ -111,6 +111,13 @@ def find_scope() -> dict[str, DataFrame]:
     referenced_folders = union_all(mentions, scope.resolve_references(scope.references(mentions), changes=changes), announced)
     work = scope.with_relatives(referenced_folders, edges=scope.parent_edges(folders, orgs=hierarchy_orgs))
     return {"work": work, "all": scope.with_hierarchy(work, clock=clock), "hierarchy_orgs": hierarchy_orgs}
+
+
+@cache
+@phase
+def find_recipient_hosts() -> DataFrame:
+    """Return the graph that finds the other hosts to which a round sends. It shares a job with the updates of the state."""
+    return transfer.recipient_hosts(pipeline.graph().messages, remote=source("remote"))
 
 
 @cache

@@ -64,6 +64,8 @@ class Runner:
         self._scratch = Scratch(tables)
         self.exchange = exchange.Exchange(tables)
         self._writer: LedgerWriter | None = None
+        self._left_at: LedgerRow | None = None
+        """The last row that this runner had recorded when it gave up the writer role, unless it has failed since."""
         self._has_lent_writer = False
         self._head: Head | None = None
         """The cached head, if it is loaded."""
@@ -161,7 +163,7 @@ class Runner:
             return
         for count in range(MAX_FLUSH_ROUNDS):
             select = partial(round_times_of_flush, is_first=not count)
-            result = self._run_selected(select, flush=True, is_refreshed=is_checked and not count)
+            result = self._run_selected(select, flush=True, is_refreshed=is_checked or count > 0)
             if not result.turns:
                 return
             yield result
@@ -269,11 +271,13 @@ class Runner:
         """Give up the writer role and drop the cached state."""
         self._head = None
         self.release_writer()
+        self._left_at = None
 
     def release_writer(self) -> None:
         """Give up the writer role. The cached state stays valid until another writer commits."""
         self._scratch.is_writer = False
         if self._writer is not None:
+            self._left_at = self._writer.last if self._writer.purpose == Purpose.ROUNDS else None
             self._writer.close()
             self._writer = None
 
@@ -308,7 +312,8 @@ class Runner:
         return min([self.poll_interval_s(), *(max((at - now).total_seconds(), 0) for at in due.values() if at > checked_at)])
 
     def _has_unread(self, head: Head) -> bool:
-        return bool(exchange.peer_work(head, self.exchange.peers(head)).unread)
+        """Return whether a peer has something to pull. The caller must just have refreshed the `head`."""
+        return bool(exchange.peer_work(head, self.exchange.peers(head, is_head_current=True)).unread)
 
     def _user_versions(self, snapshot: Snapshot) -> dict[str, int]:
         """Return the latest versions of `edits` and of a directory that has every store that these edits name."""
@@ -402,7 +407,8 @@ class Runner:
     ) -> RoundResult:
         """Run and commit a round for the organizations that `select` returns, if any.
 
-        `now` is the time that `select` uses. Set `is_refreshed` if the caller has just brought the cached head up to date.
+        `now` is the time that `select` uses. Set `is_refreshed` if the caller has just found the cached head's round at the end
+        of the ledger, or committed it. Without the writer role, the head must also have the latest edits.
         """
         while True:
             try:
@@ -421,7 +427,7 @@ class Runner:
         unlocked_head = None
         if self._writer is None:
             unlocked_head = self._head if is_refreshed else self._refresh(prefetched)
-        peers = self.exchange.peers(unlocked_head) if unlocked_head else []
+        peers = self.exchange.peers(unlocked_head, is_head_current=True) if unlocked_head else []
         if (
             unlocked_head
             and not select(unlocked_head, exchange.peer_work(unlocked_head, peers))
@@ -432,7 +438,7 @@ class Runner:
             head = self._take_over(unlocked_head or self._refresh(), writer)
             if redate_edits(head, now):
                 head = self._refresh()
-            peers = peers if head is unlocked_head else self.exchange.peers(head)
+            peers = peers if head is unlocked_head else self.exchange.peers(head, is_head_current=is_refreshed)
             round_times = select(head, exchange.peer_work(head, peers))
             while self._recover(head, writer, peers, round_times):
                 head = self._refresh()
@@ -470,10 +476,11 @@ class Runner:
         """Before the first write, fence out other writers and migrate an older format. Return the updated head."""
         if writer.last is not None:
             return head
-        snapshot, self._scratch.is_writer = writer.open(), True
-        if snapshot.row.sealed(head.snapshot.row.digest) == snapshot.row:
+        snapshot = writer.open(self._left_at if writer.purpose == Purpose.ROUNDS else None)
+        self._scratch.is_writer = True
+        if snapshot.row.kind == RoundKind.OPENED and snapshot.row.sealed(head.snapshot.row.digest) == snapshot.row:
             head.snapshot = head.snapshot.after(snapshot.row)
-        else:  # another writer committed in the meantime
+        elif snapshot.row.digest != head.snapshot.row.digest:  # another writer committed in the meantime
             user_versions = self._user_versions(snapshot)
             head = self._catch_up(Head(snapshot, user_versions, self.materializer), user_versions)
         if not snapshot.row.has_state_tables:
@@ -494,7 +501,7 @@ class Runner:
             outputs = execute_round(head, head.state, round_times, self.disconnected, flush=flush)
             head.reconfigured = {org: stores for org, stores in head.reconfigured.items() if org not in round_times}
             with reporting_failures():
-                new_cursors = exchange.cursors_after(head, incoming, outputs["messages"], round_times)
+                new_cursors = exchange.cursors_after(head, incoming, outputs["recipient_hosts"], round_times)
             return self.record(head, writer, round_times, incoming.added_to(outputs), began, new_cursors=new_cursors)
 
     def _validate_session(self) -> None:
@@ -556,6 +563,7 @@ class Runner:
             facts=digests,
         )
         head.mark_committed(writer.record(row), outputs.get("receipts"))
+        tables.note_committed(head.snapshot)
         stored = {name: _read_back(head.snapshot, name, outputs[name]) for name in appended.digests}
         return RoundResult(number, round_times, {**outputs, **stored}, head.state.copy())
 

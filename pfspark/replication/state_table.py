@@ -135,6 +135,14 @@ def combine_updates(evaluator: Evaluator, first: Relation, second: Relation, key
     return evaluator.run(upsert(first.node, second.node, key=key))
 
 
+def without_needless_tombstones(update: Relation, rows: Relation, key: Sequence[str]) -> Relation:
+    """Return an update of `rows` without the tombstones of keys that they lack, as far as the cache shows that."""
+    if update.rows is None or rows.rows is None:
+        return update
+    needed = semi_join(update.rows.filter(pc.field("deleted")), rows.rows, key)
+    return Relation.of(pa.concat_tables([update.rows.filter(~pc.field("deleted")), needed]), update.columns)
+
+
 def current_rows(evaluator: Evaluator, log: Relation, key: Sequence[str]) -> Relation:
     """Return the latest row of each key in a stored table, unless it is marked as deleted.
 

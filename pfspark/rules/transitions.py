@@ -72,7 +72,7 @@ def received_deliveries(receipts: DataFrame) -> DataFrame:
     return receipts.where("message_id is not null").select(*MESSAGE_KEY, F.col("store").alias("recipient"))
 
 
-@rule("in_flight", adds=DELETED)
+@rule("in_flight", adds=DELETED, inline=True)
 def in_flight_update(messages: DataFrame, receipts: DataFrame) -> DataFrame:
     """Add the new messages to those in flight, and remove the deliveries that have a receipt."""
     return _update(deliveries(messages), received_deliveries(receipts))

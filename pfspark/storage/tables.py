@@ -213,8 +213,13 @@ class Tables(Backend):
         summary = latest if row.round == latest.round else ledger_queries.summary_at(self, row)
         return Snapshot(self, row, summary, {name: row.versions[name] for name in USER_TABLES}, is_past=True)
 
+    def note_committed(self, snapshot: Snapshot) -> None:
+        """Note a round that this process has just committed, so that `snapshot` does not take it for that of another lake."""
+        if not self.lists_versions_cheaply:
+            self._last_snapshot = Snapshot(self, snapshot.row, snapshot.summary)
+
     def recent_snapshot(self) -> Snapshot:
-        """Return the last result of `snapshot()` if a new one would take a query. Rounds may have been committed since."""
+        """Return the last round that was read or noted, if a new `snapshot` would take a query. Others may have followed."""
         return self._last_snapshot or self.snapshot()
 
     def _expects_table(self, name: str) -> bool:

@@ -13,6 +13,7 @@ from typing import NamedTuple
 
 from pfspark.model import command_lines
 from pfspark.model.constants import MIN_TIME, Entry
+from pfspark.model.state_schemas import REPLACEMENT_KEYS
 from pfspark.replication.execution import reporting_failures
 from pfspark.replication.head import Head
 from pfspark.replication.hosts import pull_size, rejoining
@@ -23,6 +24,7 @@ from pfspark.replication.hosts.pull import MESSAGES, Pulled, Puller
 from pfspark.replication.hosts.verification import CNSET_TABLES, require_intact
 from pfspark.replication.scheduling import PeerWork
 from pfspark.replication.state import SCHEMAS, ReplicationState, times
+from pfspark.replication.state_table import without_needless_tombstones
 from pfspark.rules import state as state_rules
 from pfspark.rules import status, transfer
 from pfspark.spark.data.relation import Relation
@@ -53,16 +55,26 @@ class _Failure(NamedTuple):
 
 @dataclass
 class Incoming:
-    """The result of pulling for one round: the new rows, and the peers as they are afterwards."""
+    """The result of pulling for one round: the new rows, and the peers as they are afterwards.
 
+    `in_flight` has the deliveries that were stored before the pull.
+    """
+
+    in_flight: Relation
     peers: list[Peer] = field(default_factory=list)
     messages: Relation = field(default_factory=lambda: Relation.empty(MESSAGES))
     changes: Relation = field(default_factory=lambda: Relation.empty(SCHEMAS["changes"]))
 
     def added_to(self, outputs: Mapping[str, Relation]) -> dict[str, Relation]:
-        """Return a round's outputs with the pulled rows, which commit with them."""
+        """Return a round's outputs with the pulled rows, which commit with them.
+
+        A message that the round has both pulled and delivered was never stored as in flight, so it needs no tombstone.
+        """
         pulled = {"messages": self.messages, "changes": self.changes}
-        return {**outputs, **{name: rows.union(outputs[name]) for name, rows in pulled.items() if not rows.is_empty}}
+        added = {name: rows.union(outputs[name]) for name, rows in pulled.items() if not rows.is_empty}
+        if "in_flight" in outputs and not self.messages.is_empty:
+            added["in_flight"] = without_needless_tombstones(outputs["in_flight"], self.in_flight, REPLACEMENT_KEYS["in_flight"])
+        return {**outputs, **added}
 
 
 class Exchange:
@@ -110,10 +122,14 @@ class Exchange:
         """The warnings that applied when the peers were last read."""
         return frozenset(problem for problems in self._warnings.values() for problem in problems)
 
-    def peers(self, head: Head) -> list[Peer]:
-        """Read the peers of the organizations that can run, and warn about each problem once."""
+    def peers(self, head: Head, *, is_head_current: bool = False) -> list[Peer]:
+        """Read the peers of the organizations that can run, and warn about each problem once.
+
+        Set `is_head_current` if the head's round has just been found at the end of the ledger, or committed.
+        """
         runnable = {org: hosts for org, hosts in head.hosts.items() if org in head.policies}
-        all_peers = self.reader.read(runnable, head.snapshot.row.cursors, head.directory, is_continuous=self._is_continuous)
+        recorded, own = head.snapshot.row.cursors, head.snapshot if is_head_current else None
+        all_peers = self.reader.read(runnable, recorded, head.directory, is_continuous=self._is_continuous, own=own)
         self._skipped = {key: each.error for key, each in self._failures.items() if time.monotonic() < each.retry_at}
         if self._is_continuous:
             self._skipped |= {(each.org, each.host): error for each in all_peers if (error := unfinished_read(each))}
@@ -185,7 +201,7 @@ class Exchange:
         Raises:
             LakeError: If this lake, its scratch storage or Spark fails.
         """
-        incoming, local = Incoming(), head.snapshot.tables
+        incoming, local = Incoming(state.relation("in_flight")), head.snapshot.tables
         for org in sorted(round_times.keys() & head.hosts.keys()):
             puller = partial(Puller, head.snapshot, org=org, hosts=head.hosts[org], now=round_times[org], dry_run=dry_run)
             unread = [peer for peer in self._peers_of(org, peers) if peer.needs_pull]
@@ -244,12 +260,12 @@ def has_folders(head: Head, peer: Peer) -> bool:
         return True
 
 
-def cursors_after(head: Head, incoming: Incoming, sent: Relation, round_times: Mapping[str, datetime]) -> cursors.Cursors:
-    """Return the ledger's `cursors` for the round that pulled `incoming` and `sent` its own messages."""
+def cursors_after(head: Head, incoming: Incoming, recipients: Relation, round_times: Mapping[str, datetime]) -> cursors.Cursors:
+    """Return the ledger's `cursors` for the round that pulled `incoming` and has sent to the hosts `recipients`."""
     entries, state = head.snapshot.row.cursors, head.state
     if not incoming.peers:
         return entries
-    addressed = state.evaluator.collect(transfer.recipient_hosts(sent.node, remote=state.node("remote"))).to_pylist()
+    addressed = state.evaluator.collect(recipients).to_pylist()
     for peer in incoming.peers:
         is_gone = peer.is_retired and peer.snapshot is None
         record = replace(peer.record, acknowledged=peer.acknowledged, refused_lake=peer.refused_lake, is_gone=is_gone)

@@ -147,6 +147,7 @@ class PeerReader:
         entries: TablesByName | None = None,
         *,
         is_continuous: bool = False,
+        own: Snapshot | None = None,
     ) -> list[Peer]:
         """Return the peers of the organizations, sorted by organization and name. An unreadable peer has an `error`.
 
@@ -157,6 +158,8 @@ class PeerReader:
             recorded: The `cursors` of this lake's last round.
             entries: This lake's directory, to find the `differences`.
             is_continuous: Whether the caller polls. It then waits only briefly for a silent peer.
+            own: This lake's last round, if the caller has just read or committed it. If that confirms a peer's cursor, the
+                ledger is not read again.
 
         Raises:
             UsageError: If `TIMEOUT_VARIABLE` is invalid.
@@ -194,14 +197,16 @@ class PeerReader:
                     ) from error
                 results.append(unreachable(peer, error))
             else:
-                results.append(self._validate_peer(peer, future.result(), organizations[peer.org], entries))
+                results.append(self._validate_peer(peer, future.result(), organizations[peer.org], entries, own))
         return results
 
     def _poller(self, peer: Peer) -> Poller:
         key = peer.org, peer.host, peer.lake
         return self._pollers.setdefault(key, Poller(self._tables, *key))
 
-    def _validate_peer(self, peer: Peer, ledger: PeerLedger, hosts: Hosts, entries: TablesByName | None) -> Peer:
+    def _validate_peer(
+        self, peer: Peer, ledger: PeerLedger, hosts: Hosts, entries: TablesByName | None, own: Snapshot | None
+    ) -> Peer:
         """Check a peer's identity, and each lake's cursor against the other's ledger."""
         organizations = {row["org"]: row for row in ledger.entries["organizations"].to_pylist()}
         names = {org: row["host"] for org, row in organizations.items()}
@@ -217,11 +222,13 @@ class PeerReader:
             profile=organizations[peer.org]["profile"],
             differences=tuple(_differences(peer.org, entries, ledger.entries)) if entries else (),
         )
-        return self._check_their_cursor(_check_our_cursor(peer, ledger.digests), hosts, ledger.digests)
+        return self._check_their_cursor(_check_our_cursor(peer, ledger.digests), hosts, ledger.digests, own)
 
-    def _check_their_cursor(self, peer: Peer, hosts: Hosts, their_digests: Mapping[int, str]) -> Peer:
+    def _check_their_cursor(self, peer: Peer, hosts: Hosts, their_digests: Mapping[int, str], own: Snapshot | None) -> Peer:
         cursor = peer.their_record.cursor
         if cursor is None or cursor.digest == peer.record.abandoned:
+            return peer
+        if own and self._own_digests.of(own, {1, cursor.round}).get(cursor.round) == cursor.digest:
             return peer
         # This ledger is read after the peer's, so it has every round that the peer can have seen, unless it lost some.
         digests = self._own_digests.of(self._tables.snapshot(), {1, cursor.round})

@@ -243,9 +243,10 @@ class Puller:
         if changes.can_fetch:
             unread = changes.where(lambda column: column("round") > peer.unread_after)
             if (recent := narrowed(unread, ranges, BY_RANGES).fetched()).is_cached:
-                found = self._evaluator.run(in_ranges(recent.node, ranges.node))
-                if self._evaluator.run(transfer.incomplete_ranges(ranges.node, changes=found.node)).is_empty:
-                    return rounds_of(self._evaluator, found)
+                incomplete = _incomplete_among(ranges.node, changes=recent.node)
+                results = self._evaluator.run_all({"found": in_ranges(recent.node, ranges.node), "incomplete": incomplete})
+                if results["incomplete"].is_empty:
+                    return rounds_of(self._evaluator, results["found"])
         found = self._evaluator.run_or_plan(in_ranges(narrowed(changes, ranges, BY_RANGES).fetched().node, ranges.node))
         return rounds_of(self._evaluator, found)
 
@@ -390,6 +391,12 @@ def statuses_of(peer: ReplicationState, *, receivers: DataFrame, held: DataFrame
 def _new_in_ranges(offered: DataFrame, *, ranges: DataFrame, known: DataFrame, clocks: DataFrame) -> DataFrame:
     """Select the new changes in one step, so that those in the ranges take no query and no scratch storage of their own."""
     return transfer.new_changes(in_ranges(offered, ranges).drop("round"), known=known, clocks=clocks)
+
+
+@rule("ranges", needs=("ranges",))
+def _incomplete_among(ranges: DataFrame, *, changes: DataFrame) -> DataFrame:
+    """Return the incomplete ranges, given `changes` that may lie outside them, without waiting for a step that selects these."""
+    return transfer.incomplete_ranges(ranges, changes=in_ranges(changes, ranges))
 
 
 def _output_and_input(step: DataFrame, source: Relation) -> tuple[DataFrame, DataFrame]:

@@ -2,6 +2,9 @@
 
 In a local lake, rounds and maintenance take turns at the writer lock. Elsewhere, maintenance marks its `opened` rows with its
 `Purpose`. A round that loses its number to such a row runs again, and first waits for a rewrite to commit.
+
+Every other writer claims a number before it writes. So a runner that finds its own row at the end of the ledger, and has not
+failed since, knows that the next number is unused. It goes on without a claim, exactly as if it had kept the writer role.
 """
 
 from __future__ import annotations
@@ -63,7 +66,7 @@ class LedgerWriter:
         Raises:
             OtherWriterError: If another writer holds the lock: immediately, or after `MAX_WAIT` while `maintain` is running.
         """
-        self._tables, self._load_snapshot, self._purpose = tables, load_snapshot, purpose
+        self._tables, self._load_snapshot, self.purpose = tables, load_snapshot, purpose
         self.name = f"{socket.gethostname()[:40]}:{os.getpid()}:{uuid.uuid4().hex[:12]}{purpose}"
         self.last: LedgerRow | None = None
         """The last ledger row, or None if it is unknown."""
@@ -77,21 +80,24 @@ class LedgerWriter:
         if self._lock is not None:
             self._lock.require_in_place()
 
-    def open(self) -> Snapshot:
+    def open(self, left_at: LedgerRow | None = None) -> Snapshot:
         """Claim the next round number with an `opened` row, and return the resulting snapshot.
 
         An `opened` round is never committed, so rows that another writer wrote under that number stay invisible. A table that was
         rewritten by an uncommitted round is restored, because the ledger has no digest of the rewritten rows.
 
+        `left_at` is the last row that the caller has recorded, if it has written nothing since. No claim is needed if the ledger
+        still ends with that row.
+
         Raises:
             DamageError: If a file under the last round is missing or incomplete. Change numbers could otherwise be used again.
         """
-        for _ in range(0 if self._purpose == Purpose.ROUNDS else MAX_ATTEMPTS - 1):
+        for _ in range(0 if self.purpose == Purpose.ROUNDS else MAX_ATTEMPTS - 1):
             try:
-                return self._claim_after(self._snapshot_after_rewrite())
+                return self._claim_after(self._snapshot_after_rewrite(), left_at)
             except OtherWriterError as error:
                 logger.info("Maintenance claims the next number instead: %s", error)
-        return self._claim_after(self._snapshot_after_rewrite())
+        return self._claim_after(self._snapshot_after_rewrite(), left_at)
 
     def _snapshot_after_rewrite(self) -> Snapshot:
         """Return the latest snapshot. In a lake without a writer lock, first wait for maintenance that is rewriting tables."""
@@ -103,7 +109,7 @@ class LedgerWriter:
                     snapshot = self._load_snapshot()
         return snapshot
 
-    def _claim_after(self, snapshot: Snapshot) -> Snapshot:
+    def _claim_after(self, snapshot: Snapshot, left_at: LedgerRow | None) -> Snapshot:
         """Make one attempt at `open`: check for damage, claim the next round number, and undo uncommitted rewrites."""
         previous = snapshot.row
         if damaged_files := self._tables.log_checks.damaged_files(LEDGER):  # otherwise the lost round numbers would be reused
@@ -119,13 +125,14 @@ class LedgerWriter:
             round=previous.round + 1, kind=RoundKind.OPENED, writer=self.name, began=now, ended=now,
             versions=previous.versions, cursors=previous.cursors, next_due=previous.next_due, format=previous.format,
         )  # fmt: skip
-        opened = self.record(row)
+        is_resumed = left_at is not None and left_at.digest == previous.digest
+        opened = snapshot if is_resumed else snapshot.after(self.record(row))
         written = (name for name in REWRITTEN_TABLES if not snapshot.is_unwritten(name))
         for name, version in self._tables.log.versions(written).items():
             if version > previous.versions[name] and self._tables.log.was_rewritten(name, previous.versions[name]):
-                ledger_queries.require_writer_role(self._tables, opened.round)
+                ledger_queries.require_writer_role(self._tables, opened.row.round)
                 self._tables.writer.restore_version(name, previous.versions[name])
-        return snapshot.after(opened)
+        return opened
 
     def undo_interrupted_backup(self, row: LedgerRow) -> None:
         """Remove the rows of later rounds that a repeated backup has copied. They would appear when their numbers are used."""

@@ -118,7 +118,7 @@ class SparkReader:
 
     def read_deferred(self, name: str, version: int | None = None) -> DataFrame:
         """Return a table like `read_raw`, but without a request through Spark Connect. A failure then surfaces in an action."""
-        if has_bodies(name) or not self._can_defer():
+        if not self._can_defer():
             return self.read_raw(name, version)
         spark = self._location.spark
         rows = connect.statement(spark, f"SELECT * FROM {self._location.name(name, version)}")
