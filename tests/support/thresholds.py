@@ -30,6 +30,7 @@ LOW = {
     "MAX_WRITES": 4,
     "MIN_LOCATED_BYTES": 0,
     "MIN_SUPERSEDED": 0,
+    "NAMED_KEYS": 1,
     "ROWS_PER_FILE": 50,
     "ROWS_PER_TASK": 0,
 }

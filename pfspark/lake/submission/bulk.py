@@ -15,6 +15,7 @@ from typing import Any, NamedTuple
 
 from pyspark.sql import DataFrame
 from pyspark.sql import functions as F
+from pyspark.sql.types import StructType
 
 from pfspark.errors import UsageError
 from pfspark.lake.context import LakeContext, When
@@ -22,9 +23,9 @@ from pfspark.lake.editing.edit_writer import append_edits
 from pfspark.lake.submission import columns, duplicates, validation
 from pfspark.model.constants import MAX_TIME
 from pfspark.model.schemas import TABLES
-from pfspark.model.table import BLOCK_LIST
 from pfspark.model.units import MAX_AHEAD, counted
 from pfspark.rules.edit_refs import is_by_name
+from pfspark.spark.data.conversion import schema_of
 from pfspark.spark.data.relation import Relation
 from pfspark.spark.graph.dag import rule
 from pfspark.spark.runtime.requirements import validate_session
@@ -224,9 +225,8 @@ def commit(context: LakeContext, edits: Relation, bodies: Relation, *, keys: Dat
     is_single = bodies.count == edits.count == 1 and largest_body
     needed, content = bodies if is_single else evaluator.run(_first_bodies(keys)), None
     if not needed.is_empty:
-        chosen = bodies.node if needed.count == bodies.count else _chosen(bodies.node, needed=needed.node)
-        written = Relation.of([{"written": datetime.now(UTC)}], "written timestamp")
-        content = evaluator.run_or_plan(_as_content(chosen, written=written.node))
+        chosen = bodies if needed.count == bodies.count else evaluator.run_or_plan(_chosen(bodies.node, needed=needed.node))
+        content = _as_content(chosen)
     append_edits(context, edits, bodies=content, largest_body=largest_body)
 
 
@@ -281,9 +281,8 @@ def _chosen(bodies: DataFrame, *, needed: DataFrame) -> DataFrame:
     return bodies.join(needed, "row", "left_semi")
 
 
-@rule(TABLES["content"].ddl, inline=True)
-def _as_content(bodies: DataFrame, *, written: DataFrame) -> DataFrame:
-    envelope = F.col("envelope") if "envelope" in bodies.columns else F.lit(None).cast("binary")
-    new = bodies.where("body is not null").crossJoin(F.broadcast(written))  # the others are stored already
-    no_blocks = F.lit(None).cast(BLOCK_LIST).alias("blocks")
-    return new.select("hash", "body", envelope.alias("envelope"), "size", F.col("written").alias("at"), no_blocks)
+def _as_content(bodies: Relation) -> Relation:
+    """Return the rows of `content` for those that have a `body`. The others name one that is stored already."""
+    given = StructType([each for each in bodies.columns if each.name in ("hash", "body", "envelope", "size")])
+    new = bodies.select(given).where(lambda column: column("body") >= b"")  # Spark and Arrow have no common test for null
+    return new.with_constant("at", datetime.now(UTC)).padded(schema_of("content"))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from datetime import datetime
 from enum import Enum, auto
 from functools import cached_property, partial
 from threading import Lock
@@ -12,12 +13,14 @@ import pyarrow as pa
 import pyarrow.compute as pc
 from pyspark.sql import DataFrame, SparkSession
 from pyspark.sql import functions as F
-from pyspark.sql.types import BooleanType, LongType, StructField, StructType
+from pyspark.sql.types import BooleanType, LongType, StringType, StructField, StructType, TimestampType
 
 from pfspark.spark.data import arrow_offsets, limits
 from pfspark.spark.data.conversion import arrow, empty_table, local_frame, struct
 from pfspark.spark.graph.dag import Node
 from pfspark.spark.scratch import scopes
+
+_CONSTANT_TYPES = ((bool, BooleanType()), (int, LongType()), (datetime, TimestampType()), (str, StringType()))
 
 
 class Unfetched(Enum):
@@ -164,15 +167,31 @@ class Relation:
         """Return the result of `try_fetch`, or else this relation. Steps on cached rows need fewer jobs and no planning."""
         return self if isinstance(result := self.try_fetch(), Unfetched) else result
 
-    def with_constant(self, name: str, value: bool | int) -> Relation:
+    def with_constant(self, name: str, value: bool | int | str | datetime) -> Relation:
         """Add a column that has the same value in every row."""
-        field = StructField(name, BooleanType() if isinstance(value, bool) else LongType())
+        field = StructField(name, next(kind for python, kind in _CONSTANT_TYPES if isinstance(value, python)))
         schema = StructType([*self.columns, field])
         if self.rows is not None:
             return Relation.of(self.rows.append_column(name, pa.repeat(value, self.rows.num_rows)), schema)
         return Relation(
             lambda spark: self.frame(spark).withColumn(name, F.lit(value).cast(field.dataType)), schema=schema, count=self.count
         )
+
+    def padded(self, schema: StructType) -> Relation:
+        """Return the rows in the columns of `schema`. Those that the relation lacks are null."""
+        absent = [each for each in schema if each.name not in self.columns.names]
+        if self.rows is not None:
+            nulls = {each.name: pa.nulls(self.rows.num_rows) for each in absent}
+            return Relation.of(pa.table({name: self.rows[name] for name in self.rows.column_names} | nulls), schema)
+        nulls = {each.name: F.lit(None).cast(each.dataType) for each in absent}
+        return Relation(lambda spark: self.frame(spark).withColumns(nulls).select(*schema.names), schema=schema, count=self.count)
+
+    def unnested(self, schema: StructType) -> Relation:
+        """Return a row for each position in the columns, which are arrays of equal length, in those of `schema`."""
+        if self.rows is not None:
+            return Relation.of(pa.table([*map(pc.list_flatten, self.rows.columns)], schema.names), schema)
+        names = self.columns.names
+        return Relation(lambda spark: self.frame(spark).select(F.inline(F.arrays_zip(*names))).toDF(*schema.names), schema=schema)
 
     def union(self, other: Relation) -> Relation:
         """Return the rows of both relations, in the columns of this one."""

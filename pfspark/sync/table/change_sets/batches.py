@@ -184,12 +184,22 @@ def open_batches(
     return BatchReader(listing, with_versions, schema, batches, bodies)
 
 
-def _stored_bodies(evaluator: Evaluator, snapshot: Snapshot, wanted: Collection[str], failure: str) -> list[dict[str, Any]]:
-    """Return the hash, size and time of each stored copy of the `wanted` bodies. Raise LakeError(`failure`) if one is missing."""
-    stored = listed(evaluator, evaluator.matching(content_of(snapshot).select(SIZED_LOCATIONS), _hashes(wanted)), "hash")
+def _stored_bodies(
+    evaluator: Evaluator, snapshot: Snapshot, wanted: Collection[str], failure: str
+) -> tuple[Relation, list[dict[str, Any]]]:
+    """Return the table `content`, and the hash, size and time of each stored copy of the `wanted` bodies.
+
+    Raise LakeError with the text `failure` if one is missing.
+    """
+
+    def query(source: Snapshot) -> tuple[Relation, list[dict[str, Any]]]:
+        content = content_of(source)
+        return content, listed(evaluator, evaluator.matching(content.select(SIZED_LOCATIONS), _hashes(wanted)), "hash")
+
+    content, stored = snapshot.optimistically(query)
     if len({row["hash"] for row in stored}) != len(wanted):
         raise LakeError(failure)
-    return stored
+    return content, stored
 
 
 def _hashes(hashes: Collection[str]) -> Relation:
@@ -198,7 +208,7 @@ def _hashes(hashes: Collection[str]) -> Relation:
 
 def locate_bodies(evaluator: Evaluator, snapshot: Snapshot, wanted: Collection[str], failure: str) -> Relation:
     """Return the `hash` and `body` of some batches, unread. Raise LakeError with the text `failure` if one is missing."""
-    content, stored = content_of(snapshot), _stored_bodies(evaluator, snapshot, wanted, failure)
+    content, stored = _stored_bodies(evaluator, snapshot, wanted, failure)
     times = [row["at"] for row in stored if row["at"]]
     # Delta cannot skip files by the random hashes, but it can by the times (`at`) at which the bodies were added.
     candidates = added_between(content, min(times, default=None), max(times, default=None)).select(struct(_BODIES))
@@ -254,7 +264,8 @@ def reposts(listing: Listing, manifest: Manifest, versions_by_hash: Mapping[str,
     """Return the edits that reuse stored bodies as the batches of a new change set, so that no site transfers them again."""
     evaluator, snapshot = listing.lookup.evaluator, listing.lookup.snapshot
     assert snapshot is not None
-    sizes = {row["hash"]: row["size"] for row in _stored_bodies(evaluator, snapshot, versions_by_hash, _MISSING)}
+    _, stored = _stored_bodies(evaluator, snapshot, versions_by_hash, _MISSING)
+    sizes = {row["hash"]: row["size"] for row in stored}
     decoded = {row["hash"]: row["decoded_size"] for row in evaluator.records(listing.batches.select(struct(_SIZES)), ["hash"])}
     rows = (
         {"hash": each, "size": sizes[each], "versions": count, "decoded_size": decoded.get(each) or 0}

@@ -415,20 +415,19 @@ def read_contents(lookup: Lookup, positions: Sequence[Position]) -> Contents:
     ids = [each.folder.id for each in positions]
     folders = Relation.of(({"org": org, "folder": each} for each in ids), "org string, folder string")
     replica_state = lookup.state.restricted(folders).restricted(Relation.of([{"store": store}], "store string"))
-    # Find the ranges of change numbers that the store's active replicas have applied, and those whose content they hold.
-    readable = state_rules.own_rows(replica_state.node("state"), replicas=items.open_to_readers(replica_state.node("replicas")))
+    stored = evaluator.run_all({name: replica_state.node(name) for name in ("state", "replicas")})
+    # The ranges of change numbers that the store's active replicas have applied, and those whose content they hold.
+    readable = state_rules.own_rows(stored["state"].node, replicas=items.open_to_readers(stored["replicas"].node))
     applied = state_rules.ranges_of(readable, entry=Entry.APPLIED)
-    ranges = evaluator.run_all({"content": store_state.readable_content(replica_state), "applied": applied})
+    content = state_rules.contents(applied, empty=state_rules.ranges_of(readable, entry=Entry.EMPTY))
     changes = _unsettled_changes(lookup, folders, positions)
     # Local edits that are submitted, but have no change number yet, count too.
     edits = lookup.where(pending.edits(lookup, org, store=store, action=(Action.POST, *REVISION_ACTIONS)), folder=ids)
-    content, summaries = ranges["content"].node, _summaries(positions)
+    summaries = _summaries(positions)
     found = evaluator.run_all(
         {
             "batches": _batches(changes.node, edits.node, content=content, summaries=summaries),
-            "settled": change_sets.settled_ranges(
-                ranges["applied"].node, changes=changes.node, content=content, summaries=summaries
-            ),
+            "settled": change_sets.settled_ranges(applied, changes=changes.node, content=content, summaries=summaries),
         }
     )
     cursors = (

@@ -27,7 +27,7 @@ from pfspark.sync.table.delta.view import TableView
 from pfspark.sync.table.rows import columns
 from pfspark.sync.table.rows.packed_rows import PackedRows, pack
 from pfspark.sync.table.rows.row_identity import RowIdentity
-from pfspark.sync.table.rows.sizing import for_join, hinted
+from pfspark.sync.table.rows.sizing import for_join, hinted, hinted_for
 
 
 def compose_rows(decisions: Decisions) -> tuple[Decisions, PackedRows | None]:
@@ -103,7 +103,7 @@ def _with_values(decisions: Decisions, table: TableView, sent: DataFrame) -> Dat
     identity, inserted = table.identity(decisions.subject.key), sent.where("hash is not null")
     # `packed` has the changed rows, if only those were read. `multiset` has all rows of a table without a key.
     if packed:
-        return packed.values(table.spark).drop("hash").join(hinted(inserted, count), "key")
+        return packed.values(table.spark).drop("hash").join(hinted_for(packed.batches, inserted, count), "key")
     if multiset:
         return multiset.values_of(inserted, count)
     return table.rows().withColumn("key", F.expr(identity.key)).join(hinted(inserted, count), "key")
@@ -150,7 +150,8 @@ def _written_rows(decisions: Decisions, composed: PackedRows | None) -> list[Dat
     written = _with_action(decisions, RowAction.WRITE)
     if totals.written:
         winners = written.where("not needs_values").select("key", "winner.origin", "winner.cn", "expected")
-        parts.append(decisions.inputs.reader.with_values().join(hinted(winners, totals.written), [*row_versions.IDENTITY]))
+        reader = decisions.inputs.reader
+        parts.append(reader.with_values().join(hinted_for(reader.bodies, winners, totals.written), [*row_versions.IDENTITY]))
     if composed:
         rows = composed.values(decisions.evaluator.spark)
         parts.append(rows.join(hinted(written.where("needs_values").select("key", "expected"), totals.need_values), "key"))

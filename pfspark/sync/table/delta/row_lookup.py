@@ -23,7 +23,7 @@ from pfspark.sync.table.rows import columns
 from pfspark.sync.table.rows.key_filter import KeyFilter
 from pfspark.sync.table.rows.packed_rows import PackedRows, pack
 from pfspark.sync.table.rows.row_identity import RowIdentity
-from pfspark.sync.table.rows.sizing import for_join, lazy
+from pfspark.sync.table.rows.sizing import lazy, with_keys_in
 
 MIN_LOCATED_BYTES = 64 << 20
 """The size below which a table is read with all its columns, whatever its layout. A second query would cost more."""
@@ -40,7 +40,7 @@ def look_up_rows(evaluator: Evaluator, table: UserTable, key: Sequence[str], wan
     candidates = table.declared_rows().where(table.projection.condition(keys, key))
 
     def packed(rows: DataFrame) -> PackedRows:
-        keyed = rows.withColumn("key", F.expr(identity.key)).join(for_join(table.spark, wanted), "key", "left_semi")
+        keyed = with_keys_in(rows.withColumn("key", F.expr(identity.key)), wanted)
         return pack(evaluator, keyed, identity, count=wanted.estimated_rows, rows_read=table.estimated_rows)
 
     # `attempt` returns None if the files cannot be read by name. All candidates are then read through the table.
@@ -83,8 +83,7 @@ def _located_rows(
         ).alias("_metadata"),
     )
     keyed = table.projection.values(located, "_metadata.*").withColumn("key", F.expr(identity.key))
-    matches = keyed.join(for_join(table.spark, wanted), "key", "left_semi")
-    locations = evaluator.run_few(lazy(matches, _LOCATIONS, table.estimated_rows).node)
+    locations = evaluator.run_few(lazy(with_keys_in(keyed, wanted), _LOCATIONS, table.estimated_rows).node)
     if locations.is_empty:
         return table.projection.values(candidates).limit(0)
     files = [

@@ -8,6 +8,7 @@ from pydantic import BaseModel
 from pyspark.sql import DataFrame
 from pyspark.sql import functions as F
 
+from pfspark.rules.dataframe_ops import union_all
 from pfspark.rules.row_totals import sum_of_hashes
 from pfspark.spark.data.conversion import to_records
 from pfspark.spark.execution.evaluator import Evaluator
@@ -30,18 +31,16 @@ class Checksum(BaseModel, frozen=True):
         return Checksum(rows=self.rows - other.rows, hashes=self.hashes - other.hashes)
 
 
-def aggregated(hashed: DataFrame) -> DataFrame:
-    """Return one row with the number of `rows` and the sum of the `hashes` of a DataFrame that has a column `hash`."""
-    return hashed.agg(F.count("*").alias("rows"), sum_of_hashes(F.col("hash")).alias("hashes"))
+def aggregated(hashed: DataFrame, *by: str) -> DataFrame:
+    """Return the number of `rows` and the sum of the `hashes` of a DataFrame that has a column `hash`, in all or `by` group."""
+    return hashed.groupBy(*by).agg(F.count("*").alias("rows"), sum_of_hashes(F.col("hash")).alias("hashes"))
 
 
 def checksums(*hashed: DataFrame) -> list[Checksum]:
     """Return the checksum of each of some DataFrames that have a `hash`, with one query."""
-    [first, *others] = (aggregated(each).withColumn("position", F.lit(position)) for position, each in enumerate(hashed))
-    for each in others:
-        first = first.union(each)
-    in_order = sorted(to_records(first), key=lambda row: row["position"])
-    return [Checksum(rows=row["rows"], hashes=row["hashes"]) for row in in_order]
+    numbered = union_all(*(each.select("hash", F.lit(position).alias("position")) for position, each in enumerate(hashed)))
+    found = {row.pop("position"): Checksum(**row) for row in to_records(aggregated(numbered, "position"))}
+    return [found.get(position, Checksum()) for position in range(len(hashed))]
 
 
 def sized_checksums(evaluator: Evaluator, hashed: Sequence[DataFrame], rows: int) -> list[Checksum]:

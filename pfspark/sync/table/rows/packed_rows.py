@@ -16,7 +16,6 @@ from pfspark.rules.row_decisions import ROWS
 from pfspark.spark.data.conversion import struct
 from pfspark.spark.data.relation import Relation
 from pfspark.spark.execution.evaluator import FEW_ROWS, Evaluator
-from pfspark.spark.graph.dag import rule
 from pfspark.sync.table.rows import columns, encoding
 from pfspark.sync.table.rows.row_identity import RowIdentity
 from pfspark.sync.table.rows.sizing import lazy
@@ -33,8 +32,8 @@ class PackedRows:
     schema: StructType
 
     def hashes(self) -> DataFrame:
-        """Return a lazy DataFrame with the `key` and the `hash` of each row. It decodes no values."""
-        return _unpacked(self.batches.node)
+        """Return a graph input with the `key` and the `hash` of each row. It decodes no values."""
+        return self.batches.select(struct("keys array<string>, hashes array<bigint>")).unnested(struct(ROWS)).node
 
     def values(self, spark: SparkSession) -> DataFrame:
         """Return the `key`, the `hash` and the `value_names` of each row."""
@@ -56,9 +55,3 @@ def pack(evaluator: Evaluator, rows: DataFrame, identity: RowIdentity, *, count:
     encoded = encoding.encode(hashed.repartition(1) if is_few else hashed, schema, stores_keys=True, lists_keys=True)
     batches = lazy(encoded, encoding.WITH_KEYS, rows_read).node
     return PackedRows(evaluator.run_few(batches, FEW_BATCHES) if is_few else evaluator.run(batches), schema)
-
-
-@rule(ROWS, inline=True)
-def _unpacked(batches: DataFrame) -> DataFrame:
-    """Explode the arrays `keys` and `hashes` of each batch into rows of `key` and `hash`."""
-    return batches.select(F.inline(F.arrays_zip("keys", "hashes"))).toDF("key", "hash")

@@ -17,6 +17,9 @@ from pfspark.spark.execution.evaluator import FEW_ROWS, Evaluator
 from pfspark.spark.runtime.tuning import BULK_ROWS
 
 BROADCAST_KEYS = 500_000
+IN_PLACE_BYTES = 256 << 10
+NAMED_KEYS = 100
+"""The most keys that a filter names one by one, which saves the job that would broadcast them for a join."""
 NO_KEYS = Relation.empty(struct("key string"))
 
 
@@ -62,6 +65,30 @@ def hinted(keys: DataFrame, count: int) -> DataFrame:
     return F.broadcast(keys) if count <= BROADCAST_KEYS else keys.hint("merge")
 
 
+def hinted_for(bodies: Relation, keys: DataFrame, count: int) -> DataFrame:
+    """Add a join hint to about `count` keys that are joined with the rows in some `bodies`.
+
+    Small cached bodies are one partition, as are few keys. They are joined in place, whereas a broadcast is a job of its own.
+    """
+    is_small = bodies.is_cached and bodies.nbytes <= IN_PLACE_BYTES and count <= FEW_ROWS
+    return keys.hint("merge") if is_small else hinted(keys, count)
+
+
 def for_join(spark: SparkSession, keys: Relation) -> DataFrame:
     """Return materialized keys as a DataFrame for one side of a join, with the hint (broadcast or merge) for their number."""
     return hinted(keys.frame(spark), keys.estimated_rows)
+
+
+def named_keys(*keys: Relation) -> list[str] | None:
+    """Return the values of `key` in some relations, or None unless they are cached, and between one and `NAMED_KEYS`."""
+    columns = [each.rows["key"] for each in keys if each.rows is not None]
+    if len(columns) < len(keys) or not 0 < sum(map(len, columns)) <= NAMED_KEYS:
+        return None
+    return sorted({key for each in columns for key in each.to_pylist()})
+
+
+def with_keys_in(rows: DataFrame, keys: Relation) -> DataFrame:
+    """Return the rows whose `key` is among some materialized `keys`."""
+    if (named := named_keys(keys)) is None:
+        return rows.join(for_join(rows.sparkSession, keys), "key", "left_semi")
+    return rows.where(F.col("key").isin(named))

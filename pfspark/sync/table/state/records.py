@@ -18,13 +18,13 @@ from typing import Any
 from pyspark.sql import DataFrame, Window
 from pyspark.sql import functions as F
 
-from pfspark.model.schemas import BASE_SUFFIX, OPTIONAL_TABLES, TABLE_RECORDS
+from pfspark.model.schemas import BASE_SUFFIX, TABLE_RECORDS
 from pfspark.rules import row_decisions
 from pfspark.rules.dataframe_ops import union_all
 from pfspark.rules.row_decisions import RECORD_COLUMNS
 from pfspark.spark.data.conversion import schema_of, struct
 from pfspark.spark.data.relation import Relation
-from pfspark.spark.execution.evaluator import Evaluator
+from pfspark.spark.execution.evaluator import FEW_ROWS, Evaluator
 from pfspark.spark.graph.dag import rule
 from pfspark.storage.delta import table_creation
 from pfspark.storage.delta.quoting import in_list
@@ -35,7 +35,7 @@ from pfspark.sync.table.change_sets.manifests import Manifest
 from pfspark.sync.table.delta.write_errors import TableChangedError
 from pfspark.sync.table.rows.bounds import Bounds
 from pfspark.sync.table.rows.key_filter import ALL_KEYS, KeyFilter
-from pfspark.sync.table.rows.sizing import is_bulk, listed, materialized
+from pfspark.sync.table.rows.sizing import is_bulk, listed, materialized, named_keys
 from pfspark.sync.table.state import bases, stored_states
 from pfspark.sync.table.state.pass_state import UNMERGED_RECORDS, State
 
@@ -45,7 +45,6 @@ MAX_WRITES = 50
 """The number of passes after which their records are merged, because each has added files that every later pass must consider."""
 STEPS_READ = 5
 """The number of steps whose states are read. That is enough for two that count, and for the steps that these confirm."""
-_STAMP = "pair string, step bigint, at timestamp"
 
 
 @dataclass(frozen=True)
@@ -57,6 +56,7 @@ class Records:
             few.
         states: The last two states, newest first.
         oldest_step: The step of the oldest stored state, if there is one.
+        written_at: For each of the last steps, when its latest state was appended.
     """
 
     tables: Tables
@@ -64,7 +64,8 @@ class Records:
     pair: str
     stored: Relation
     states: Sequence[State]
-    oldest_step: int | None = None
+    oldest_step: int | None
+    written_at: Mapping[int, datetime]
 
     @property
     def unsettled_states(self) -> Sequence[State]:
@@ -75,8 +76,16 @@ class Records:
         return self.states if self.states and self.states[0].is_intended else self.states[:1]
 
     def is_outdated(self) -> bool:
-        """Return whether another process has written a state since these were read."""
-        return read_records(self.tables, self.evaluator, self.pair).states[:1] != self.states[:1]
+        """Return whether another process has written a state, or removed the last one, since these were read."""
+        first = self.states[0].step if self.states else min(self.written_at, default=0)
+
+        def query(snapshot: Snapshot) -> list[dict[str, Any]]:
+            states = _state_rows(snapshot.relation(TABLE_RECORDS, cache=True), [self.pair])
+            recent = states.where(lambda column: column("step") >= first).select(struct("step bigint, at timestamp"))
+            return listed(self.evaluator, recent, "at")
+
+        found = {row["step"]: row["at"] for row in self.tables.recent_snapshot().optimistically(query)}
+        return found != {step: at for step, at in self.written_at.items() if step >= first}
 
     def of_state(self, state: State | None, *, within: Sequence[Bounds] | None = None) -> Relation:
         """Return a state's stored records, including superseded ones, and those that its base implies.
@@ -145,13 +154,16 @@ class Records:
 
         The relations `keys` must be materialized already.
         """
-        count = sum(each.estimated_rows for each in keys)
-        return materialized(self.evaluator, _current_of(*(each.node for each in keys), stored=stored.fetched().node), count)
+        if (named := named_keys(*keys)) is None:
+            current = _current_of(*(each.node for each in keys), stored=stored.fetched().node)
+        else:
+            current = row_decisions.current_records(stored.where(lambda column: column("key").isin(named)).fetched().node)
+        return materialized(self.evaluator, current, sum(each.estimated_rows for each in keys))
 
     def append(self, state: State, records: Relation | None = None, batches: Mapping[str, Digest] | None = None) -> None:
         """Append a state in one commit with any new `records`, or with the list of the `batches` of its new base."""
         # The stamp is the columns that all rows of this commit share.
-        stamp = {"pair": self.pair, "step": state.step, "at": datetime.now(UTC)}
+        stamp: dict[str, str | int | datetime] = {"pair": self.pair, "step": state.step, "at": datetime.now(UTC)}
         # A base's batches are listed under the pair with a suffix, with a body's hash as `key` and its description as `state`.
         of_base = (
             stamp | {"pair": self.pair + BASE_SUFFIX, "key": body, "state": digest.model_dump_json()}
@@ -159,12 +171,22 @@ class Records:
         )
         rows = Relation.of([stamp | {"state": stored_states.to_json(state)}, *of_base], schema_of(TABLE_RECORDS))
         if records is not None and not records.is_empty:
-            are_many = is_bulk(records.estimated_rows)
-            stamped = _stamped(records.node, stamp=Relation.of([stamp], _STAMP).node, are_many=are_many)
-            rows = self.evaluator.run_or_plan(stamped).union(rows)
+            stamped = self._in_key_order(records)
+            for name, value in stamp.items():
+                stamped = stamped.with_constant(name, value)
+            rows = stamped.padded(rows.columns).union(rows)
         if not self.states and not table_creation.has_optional(self.tables, TABLE_RECORDS):
             table_creation.add_tables(self.tables, [TABLE_RECORDS])
         self.tables.writer.append(TABLE_RECORDS, self.evaluator.rows_to_append(rows))
+
+    def _in_key_order(self, records: Relation) -> Relation:
+        """Return records sorted by key, so that the statistics of files and pages show which can have a given key.
+
+        Few cached records share one page, and stay as they are.
+        """
+        if records.is_cached and records.estimated_rows <= FEW_ROWS:
+            return records.select(struct(row_decisions.RECORD))
+        return self.evaluator.run_or_plan(_sorted(records.node, are_many=is_bulk(records.estimated_rows)))
 
     def discard(self, intended: State) -> None:
         """Delete the state and the records that a pass has stored for a write to the table that then did not happen."""
@@ -252,19 +274,27 @@ def read_all_records(tables: Tables, evaluator: Evaluator, pairs: Sequence[str])
     def query(snapshot: Snapshot) -> tuple[Relation, list[dict[str, Any]]]:
         """Return the whole of `table_records`, unread, and the last state rows of the pairs, newest first."""
         stored = snapshot.relation(TABLE_RECORDS, cache=True)
-        # The rows of keys have no state. A comparison lets Delta skip their files by its statistics.
-        states = stored.where(lambda column: column("pair").isin([*pairs]) & (column("state") > ""))
+        states = _state_rows(stored, pairs)
         last = _last_states(states.select(struct("pair string, step bigint, state string, at timestamp")).fetched().node)
         rows = evaluator.collect(evaluator.run_few(last, max_rows=STEPS_READ * len(pairs)))
         return stored, rows.sort_by([("step", "descending")]).to_pylist()
 
     # `optimistically` skips the check that the table exists, and repeats the query with that check if it fails.
     stored, rows = tables.recent_snapshot().optimistically(query)
-    found = defaultdict[str, list[State]](list)
+    found, written_at = defaultdict[str, list[State]](list), defaultdict[str, dict[int, datetime]](dict)
     for row in rows:
         found[row["pair"]].append(stored_states.from_json(row["state"]))
+        written_at[row["pair"]][row["step"]] = row["at"]
     oldest = {row["pair"]: row["oldest_step"] for row in rows}
-    return {pair: Records(tables, evaluator, pair, stored, _states_that_count(found[pair]), oldest.get(pair)) for pair in pairs}
+    return {
+        pair: Records(tables, evaluator, pair, stored, _states_that_count(found[pair]), oldest.get(pair), written_at[pair])
+        for pair in pairs
+    }
+
+
+def _state_rows(stored: Relation, pairs: Sequence[str]) -> Relation:
+    # The rows of keys have no state. A comparison lets Delta skip their files by its statistics.
+    return stored.where(lambda column: column("pair").isin([*pairs]) & (column("state") > ""))
 
 
 def pairs_needing_batches(tables: Tables, evaluator: Evaluator) -> set[str]:
@@ -290,14 +320,15 @@ def _states_that_count(states: Sequence[State]) -> list[State]:
     return [each for each in states if each.confirms in (None, *steps)][:2]
 
 
-@rule("pair string, step bigint, state string, oldest_step bigint")
+@rule("pair string, step bigint, state string, at timestamp, oldest_step bigint")
 def _last_states(states: DataFrame) -> DataFrame:
     """Return the state of each of the last `STEPS_READ` steps of each pair, with the pair's `oldest_step`.
 
-    A step can have several states. One that is not merely intended is preferred, and then the latest.
+    A step can have several states. One that is not merely intended is preferred, and then the latest. `at` is the latest of all.
     """
     is_confirmed = F.get_json_object("state", "$.is_intended") == "false"
-    by_step = states.groupBy("pair", "step").agg(F.max_by("state", F.struct(is_confirmed, "at")).alias("state"))
+    preferred = F.max_by("state", F.struct(is_confirmed, "at")).alias("state")
+    by_step = states.groupBy("pair", "step").agg(preferred, F.max("at").alias("at"))
     position = F.row_number().over(Window.partitionBy("pair").orderBy(F.desc("step")))
     oldest = F.min("step").over(Window.partitionBy("pair"))
     return by_step.withColumns({"position": position, "oldest_step": oldest}).where(f"position <= {STEPS_READ}").drop("position")
@@ -317,14 +348,8 @@ def _current_of(*keys: DataFrame, stored: DataFrame) -> DataFrame:
     return row_decisions.current_records(stored.join(wanted, "key", "left_semi"))
 
 
-@rule(OPTIONAL_TABLES[TABLE_RECORDS].ddl, inline=True)
-def _stamped(records: DataFrame, *, stamp: DataFrame, are_many: bool) -> DataFrame:
-    """Turn records into rows of `table_records`, by adding the pair, step and time in the one-row DataFrame `stamp`.
-
-    They are sorted by key, so that the statistics of files and pages show which can have a given key. Many rows are first
-    partitioned by range. Otherwise each task would write a file that spans any given key.
-    """
+@rule(row_decisions.RECORD, inline=True)
+def _sorted(records: DataFrame, *, are_many: bool) -> DataFrame:
+    """Sort each partition by key. Many rows are first partitioned by range, or each task would write a file that spans all."""
     selected = records.select(*RECORD_COLUMNS)
-    divided = selected.repartitionByRange("key") if are_many else selected
-    stamped = divided.crossJoin(F.broadcast(stamp)).withColumn("state", F.lit(None).cast("string"))
-    return stamped.select(*OPTIONAL_TABLES[TABLE_RECORDS].names).sortWithinPartitions("key")  # Spark drops a sort below a join
+    return (selected.repartitionByRange("key") if are_many else selected).sortWithinPartitions("key")
