@@ -11,7 +11,8 @@ from pfspark.storage.delta import delta_log
 from pfspark.storage.recovery import log_files
 from pfspark.sync.control import watch
 from pfspark.sync.files import events, target
-from tests.bench.resources import cpu_seconds, sample
+from tests.bench.resources import sample
+from tests.support.cpu_time import cpu_seconds
 from tests.support.file_sync import contents, put
 from tests.support.hosts import TWO, Sites, declaration
 from tests.support.processes import HUGE_PAGES
@@ -57,14 +58,14 @@ class Office:
         yield from self._save({name: name for name in FILES})
         yield from self._exchange()
         for last in sampled_bursts:
-            started = cpu_seconds(spark)
+            started = cpu_seconds()
             for burst in range(done + 1, last + 1):
                 yield from self._save({FILES[burst % len(FILES)]: os.urandom(500).hex()})
                 if burst % LOG_CLEANUP_INTERVAL == 0:
                     self._clean_logs()
                 if burst % PEER_INTERVAL == 0:
                     yield from self._exchange()
-            print(json.dumps([last, (cpu_seconds(spark) - started) / (last - done), sample(spark)]), flush=True)
+            print(json.dumps([last, (cpu_seconds() - started) / (last - done), sample(spark)]), flush=True)
             done = last
         raise SystemExit
 

@@ -80,12 +80,6 @@ def sample(spark):
     )
 
 
-def cpu_seconds(spark):
-    """Return the user and system time of both processes, and of their children that have ended."""
-    fields = ((each / "stat").read_text().rpartition(")")[2].split() for each in _processes(spark))
-    return sum(int(ticks) for each in fields for ticks in each[11:15]) / os.sysconf("SC_CLK_TCK")
-
-
 def _of_remaining(read, paths):
     for path in paths:
         with suppress(FileNotFoundError, ProcessLookupError):  # it has gone since the listing

@@ -32,6 +32,7 @@ from tests.bench.test_queries import timed
 from tests.bench.test_table_changes import ROWS_PER_FILE, jvm_counters
 from tests.bench.test_tables import WARM_UP_ROWS, fingerprint, rows_query
 from tests.support import postgres, unprivileged
+from tests.support.cpu_time import cpu_seconds
 from tests.support.job_history import completed_stages
 from tests.support.processes import ROOT, python
 from tests.support.schemas import schemas
@@ -39,22 +40,6 @@ from tests.support.schemas import schemas
 DAYS, BASELINE_RUNS = 100, 2
 KEYS = {"ordered": "id", "random": "token", "none": None}
 """The key column of each kind of table."""
-
-
-def cpu_seconds():
-    """Return the CPU time of this process and its descendants, including those that have ended."""
-    processes = {}
-    for file in Path("/proc").glob("[0-9]*/stat"):
-        try:
-            fields = file.read_text().rpartition(")")[2].split()
-        except OSError:  # it has just ended
-            continue
-        processes[int(file.parent.name)] = int(fields[1]), sum(map(int, fields[11:15]))
-
-    def ticks(pid):
-        return processes[pid][1] + sum(ticks(child) for child, (parent, _) in processes.items() if parent == pid)
-
-    return ticks(os.getpid()) / os.sysconf("SC_CLK_TCK")
 
 
 def cost(spark, action):

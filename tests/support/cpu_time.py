@@ -1,0 +1,52 @@
+"""The CPU time of this process and all its descendants: the driver, the JVM and its Python workers. It needs Linux's `/proc`.
+
+PySpark's daemon does not wait for its workers, so the kernel adds their time to no parent, and it is gone when Spark ends an idle
+one. A thread therefore samples each process while it lives.
+"""
+
+import os
+import threading
+import time
+from collections import defaultdict
+from contextlib import suppress
+from functools import cache
+from pathlib import Path
+
+INTERVAL_S = 0.25
+"""The most time that is missed of a process that ends while it is busy. Spark ends only idle workers."""
+
+
+class _Sampler:
+    def __init__(self) -> None:
+        self._ticks: dict[tuple[int, int], int] = {}
+        """The last seen time of each process, by its ID and start time. That of its children would count them twice."""
+        self._lock = threading.Lock()
+        threading.Thread(target=self._keep_sampling, daemon=True).start()
+
+    def sample(self) -> float:
+        with self._lock:
+            children = defaultdict(list)
+            for name in filter(str.isdigit, os.listdir("/proc")):
+                with suppress(FileNotFoundError, ProcessLookupError):  # it has ended since the listing
+                    fields = Path("/proc", name, "stat").read_text().rpartition(")")[2].split()
+                    parent = None if int(name) == os.getpid() else int(fields[1])
+                    children[parent].append((int(name), int(fields[19]), int(fields[11]) + int(fields[12])))
+            pending = children[None]
+            while pending:
+                process, started, ticks = pending.pop()
+                self._ticks[process, started] = ticks
+                pending += children[process]
+            return sum(self._ticks.values()) / os.sysconf("SC_CLK_TCK")
+
+    def _keep_sampling(self) -> None:
+        while True:
+            time.sleep(INTERVAL_S)
+            self.sample()
+
+
+_sampler = cache(_Sampler)
+
+
+def cpu_seconds() -> float:
+    """Return a counter of user and system time. Only the difference between two calls has a meaning."""
+    return _sampler().sample()
