@@ -24,7 +24,7 @@ from pfspark.spark.data.conversion import to_records
 from pfspark.sync.table.applying.writing import read_written_table, require_current
 from pfspark.sync.table.comparing.decisions import Decisions
 from pfspark.sync.table.delta.fallbacks import try_read
-from pfspark.sync.table.delta.history import MARKER_PREFIX
+from pfspark.sync.table.delta.history import MARKER_PREFIX, LoggedCommit
 from pfspark.sync.table.delta.view import TableView
 from pfspark.sync.table.delta.writes import Writes
 from pfspark.sync.table.life import Action, Loss
@@ -60,7 +60,15 @@ def after_pass(plan: Plan, decisions: Decisions) -> list[tuple[int, int]]:
         return []
     overwrites = {each.commit.version for each in unsent.commits if table.is_overwritten_by(each)}
     earlier = (each for each in unsent.commits if each.commit.version < max(overwrites, default=0))
-    return unsent._replace(commits=[each for each in earlier if each.commit.version not in overwrites]).spans
+    edits = (each for each in earlier if each.commit.version not in overwrites and not _precedes_reseed(each, observed))
+    return unsent._replace(commits=[*edits]).spans
+
+
+def _precedes_reseed(commit: LoggedCommit, observed: Observation) -> bool:
+    """Return whether the sync has made a commit in an earlier generation. The reseed has replaced those rows on purpose."""
+    request = observed.request
+    is_of_sync = (commit.marker or "").startswith(request.marker_prefix)
+    return is_of_sync and not request.is_own_marker(commit.marker, observed.listing.generation)
 
 
 def repeat(observed: Observation, state: State) -> None:

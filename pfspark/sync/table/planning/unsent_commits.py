@@ -10,6 +10,7 @@ from pfspark.sync.table.delta.history import Commit, LoggedCommit, Match
 from pfspark.sync.table.delta.view import TableView
 from pfspark.sync.table.life.observation import SEARCHED_COMMITS, Observation
 from pfspark.sync.table.planning.plan import is_created_by_sync
+from pfspark.sync.table.planning.situation import NUMBERS_PER_COMMIT
 from pfspark.sync.table.state.commit_notes import CommitNote
 
 
@@ -55,15 +56,28 @@ def find_unsent_commits(observed: Observation, table: TableView) -> UnsentCommit
 def _last_sent_version(observed: Observation, table: TableView, writes: Sequence[LoggedCommit]) -> int | None:
     """Return the latest version of the table up to which the folder has all its edits, or None if none is known.
 
-    The evidence is the notes of the sync's `writes` (newest first), the manifests and the state. Without any, the result is -1
-    for a table that the sync has created and whose whole history is known, so that every commit is examined.
+    The evidence is the notes of the sync's `writes` (newest first), the manifests, the state, and what a reseed has seen.
+    Without any, the result is -1 for a table that the sync has created and whose whole history is known, so that every commit
+    is examined.
     """
     notes = (note for each in writes if (note := CommitNote.of(each)) and note.sent_up_to is not None)
     noted = next((each.sent_up_to for each in notes if observed.listing.has_all_applied(each.cursors)), None)
     sent = [each.version for each in _sent_commits(observed) if table.history.match(each) is Match.SAME]
-    if versions := sent + ([] if noted is None else [noted]):
+    if versions := [*sent, *_seen_by_reseed(observed, table), *([] if noted is None else [noted])]:
         return max(versions)
     return -1 if table.history.at(0) and is_created_by_sync(table) else None
+
+
+def _seen_by_reseed(observed: Observation, table: TableView) -> Iterator[int]:
+    """Yield the version up to which the reseeding table had this table's edits, if the state is from before that reseed.
+
+    The folder has lost these edits only because the reseed has replaced them.
+    """
+    state, generation = observed.state or observed.former_state, observed.listing.generation
+    if not (state and generation) or state.folder.generation == generation or state.table.table_id != table.detail.id:
+        return
+    if (number := generation.seen.get(state.folder.writer)) is not None:
+        yield number // NUMBERS_PER_COMMIT
 
 
 def _sent_commits(observed: Observation) -> Iterator[Commit]:
