@@ -57,7 +57,8 @@ def test_feed_that_lacks_a_change_is_noticed_by_the_row_count(pair, caplog):
     [file] = (a.path / "_change_data").glob("*.parquet")
     a.sql("DELETE FROM $t WHERE id = 2")
     commit = a.path / "_delta_log" / f"{1:020}.json"
-    commit.write_text(commit.read_text().replace('"cdc"', '"unknown"').replace('"dataChange":true', '"dataChange":false'))
+    hidden = commit.read_text().replace('"cdc"', '"unknown"').replace('"dataChange":true', '"dataChange":false')
+    commit.write_text(hidden.replace('"numDeletedRows":"1"', '"numDeletedRows":"0"'))  # or the metrics would reveal it
     commit.with_name(f".{commit.name}.crc").unlink(missing_ok=True)
     file.unlink()
     assert (a.send(), b.sync()) == ({"deleted": 2, "known": 8}, {"expunged": 2, "known": 8})
