@@ -163,7 +163,8 @@ class Runner:
             return
         for count in range(MAX_FLUSH_ROUNDS):
             select = partial(round_times_of_flush, is_first=not count)
-            result = self._run_selected(select, flush=True, is_refreshed=is_checked or count > 0)
+            is_refreshed = self._writer is not None if count else is_checked  # the caller may have released the role
+            result = self._run_selected(select, flush=True, is_refreshed=is_refreshed)
             if not result.turns:
                 return
             yield result

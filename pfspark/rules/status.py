@@ -277,12 +277,13 @@ def restart_timer(changed: DataFrame, *, clock: DataFrame) -> DataFrame:
     Every change restarts the wait. If the policy has fixed times of day (`status_clock_s`), the status waits for the next one.
 
     A `flush` sends early what its cycle would have sent, and the wait starts with that cycle. Further flushes before then leave
-    the task as it is, so their rounds need not write it.
+    the task as it is, so their rounds need not write it. A cycle that is longer than the wait is not awaited.
 
     Source: R136, R137.
     """
     cycle = F.timestamp_micros(round_up_to_cycle(F.unix_micros("now"), F.col("start"), F.col("interval_s")))
-    since = F.when(F.col("flush"), cycle).otherwise(F.col("now")).alias("since")
+    awaits_cycle = F.col("flush") & (F.col("interval_s") <= F.col("status_after_s"))
+    since = F.when(awaits_cycle, cycle).otherwise(F.col("now")).alias("since")
     policy = clock.select("org", since, "status_after_s", "status_clock_s")
     with_policy = changed.select(*REPLICA_KEY).distinct().join(policy, "org")
     earliest = F.timestamp_add("SECOND", F.col("status_after_s"), F.col("since"))

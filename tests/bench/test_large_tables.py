@@ -196,7 +196,7 @@ def test_table_with_a_key(tmp_path, rows):
     costs = measure(tmp_path, rows, "ordered")
     print(f"1% updated: {costs['1% updated']['cpu'] / costs['bare merge']['cpu']:.1f} times the CPU time of a bare MERGE")
     assert max(costs["first changed row"]["megabytes"], costs["changed row"]["megabytes"]) <= 250
-    assert costs["changed row"]["jobs"] <= 120
+    assert costs["changed row"]["jobs"] <= 90
     compare_with_postgres(costs, rows, has_key=True)
 
 

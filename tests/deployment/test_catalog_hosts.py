@@ -11,8 +11,8 @@ from tests.support.processes import environment
 
 pytestmark = pytest.mark.integration
 
-MAX_QUERIES = {"sending pass": 35, "sending round": 35, "pulling round": 45, "writing pass": 35, "idle pass": 10}
-"""The limits for one changed row."""
+MAX_QUERIES = {"sending pass": 28, "sending round": 29, "pulling round": 39, "writing pass": 25, "idle pass": 9}
+"""The limits for one changed row. Each round takes one query less if the last change was in the same cycle."""
 
 
 def run_script(service, name, **env):

@@ -145,12 +145,13 @@ def test_unsolicited_status_is_due_a_day_after_the_last_change(spark: SparkSessi
 def test_flushes_within_one_cycle_set_the_same_timer(spark: SparkSession) -> None:
     minutes = {"early": 1, "late": 14, "on the cycle": 15, "next": 16}
     rows = [(org, NOW + timedelta(minutes=each), 3_600, [], NOW, 900, True) for org, each in minutes.items()]
-    changed = frame_of(spark, [(org, "ME", "F") for org in minutes], KEY)
+    rows.append(("daily cycle", NOW + timedelta(minutes=1), 3_600, [], NOW, 86_400, True))
+    changed = frame_of(spark, [(org, "ME", "F") for org, *_ in rows], KEY)
     found = status.restart_timer(changed, clock=frame_of(spark, rows, TIMER_CLOCK)).toArrow().to_pylist()
     timers = {
         row["org"]: [(row[name] - NOW.astimezone(UTC)) // timedelta(minutes=1) for name in ("since", "due")] for row in found
     }
-    assert timers == {"early": [15, 75], "late": [15, 75], "on the cycle": [15, 75], "next": [30, 90]}
+    assert timers == {"early": [15, 75], "late": [15, 75], "on the cycle": [15, 75], "next": [30, 90], "daily cycle": [1, 61]}
 
 
 def test_change_restarts_the_status_timer(spark: SparkSession) -> None:

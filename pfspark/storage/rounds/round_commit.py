@@ -3,8 +3,8 @@
 In a local lake, rounds and maintenance take turns at the writer lock. Elsewhere, maintenance marks its `opened` rows with its
 `Purpose`. A round that loses its number to such a row runs again, and first waits for a rewrite to commit.
 
-Every other writer claims a number before it writes. So a runner that finds its own row at the end of the ledger, and has not
-failed since, knows that the next number is unused. It goes on without a claim, exactly as if it had kept the writer role.
+Every other writer claims a number before it writes. So a runner that finds its own row at the end of the ledger, and no
+later commit in a round table, knows that the next number is unused. It goes on without a claim, as if it had kept the role.
 """
 
 from __future__ import annotations
@@ -86,8 +86,8 @@ class LedgerWriter:
         An `opened` round is never committed, so rows that another writer wrote under that number stay invisible. A table that was
         rewritten by an uncommitted round is restored, because the ledger has no digest of the rewritten rows.
 
-        `left_at` is the last row that the caller has recorded, if it has written nothing since. No claim is needed if the ledger
-        still ends with that row.
+        `left_at` is the last row that the caller has recorded, if it has written nothing since. No claim is needed if the lake
+        is still as that row describes it.
 
         Raises:
             DamageError: If a file under the last round is missing or incomplete. Change numbers could otherwise be used again.
@@ -120,19 +120,29 @@ class LedgerWriter:
         for table, file in self._tables.recovery.damage_before_round(previous):
             raise damage_error(table, self._tables.where, file)
         self.last, self._snapshot = previous, snapshot
+        if left_at is not None and self._is_as_left(previous, left_at):
+            return snapshot
         now = datetime.now(UTC)
         row = LedgerRow(
             round=previous.round + 1, kind=RoundKind.OPENED, writer=self.name, began=now, ended=now,
             versions=previous.versions, cursors=previous.cursors, next_due=previous.next_due, format=previous.format,
         )  # fmt: skip
-        is_resumed = left_at is not None and left_at.digest == previous.digest
-        opened = snapshot if is_resumed else snapshot.after(self.record(row))
+        opened = self.record(row)
         written = (name for name in REWRITTEN_TABLES if not snapshot.is_unwritten(name))
         for name, version in self._tables.log.versions(written).items():
             if version > previous.versions[name] and self._tables.log.was_rewritten(name, previous.versions[name]):
-                ledger_queries.require_writer_role(self._tables, opened.row.round)
+                ledger_queries.require_writer_role(self._tables, opened.round)
                 self._tables.writer.restore_version(name, previous.versions[name])
-        return opened
+        return snapshot.after(opened)
+
+    def _is_as_left(self, last: LedgerRow, left_at: LedgerRow) -> bool:
+        """Return whether the ledger ends with the row `left_at`, and no round table has had a commit since.
+
+        The ledger alone would miss the rows of this very process, if its memory has been restored with a virtual machine.
+        """
+        if last.digest != left_at.digest or not last.has_state_tables:
+            return False
+        return self._tables.log.versions(ROUND_TABLES).items() <= last.versions.items()
 
     def undo_interrupted_backup(self, row: LedgerRow) -> None:
         """Remove the rows of later rounds that a repeated backup has copied. They would appear when their numbers are used."""

@@ -17,8 +17,6 @@ from pfspark.config import presence
 from pfspark.errors import LakeError, UsageError
 from pfspark.model.paths import escape_name
 from pfspark.model.schemas import OPTIONAL_TABLES, TABLES
-from pfspark.spark import connect
-from pfspark.spark.data.conversion import to_records
 from pfspark.spark.runtime.quiet_logging import suppress_error_logs
 from pfspark.storage import locations, new_locations
 from pfspark.storage.delta.quoting import identifier
@@ -119,7 +117,7 @@ def list_names(spark: SparkSession, schema: Schema) -> list[str] | None:
     try:
         with suppress_error_logs():
             if schema.path is None:
-                listed = connect.describe(spark, f"SHOW TABLES IN {identifier(*schema.parts)}", to_records)
+                listed = spark.sql(f"SHOW TABLES IN {identifier(*schema.parts)}").collect()
                 return sorted(row["tableName"] for row in listed if not row["isTemporary"])
             if directory := locations.listable_directory(spark, schema.path):
                 return sorted(each.name for each in directory.iterdir() if presence.is_dir(each))

@@ -76,8 +76,8 @@ class Records:
         return self.states if self.states and self.states[0].is_intended else self.states[:1]
 
     def is_outdated(self) -> bool:
-        """Return whether another process has written a state, or removed the last one, since these were read."""
-        first = self.states[0].step if self.states else min(self.written_at, default=0)
+        """Return whether another process has since written a state, or removed the last one or the one that it confirms."""
+        first = (self.states[0].confirms or self.states[0].step) if self.states else min(self.written_at, default=0)
 
         def query(snapshot: Snapshot) -> list[dict[str, Any]]:
             states = _state_rows(snapshot.relation(TABLE_RECORDS, cache=True), [self.pair])
