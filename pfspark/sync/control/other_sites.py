@@ -3,15 +3,20 @@
 from __future__ import annotations
 
 import logging
+from contextlib import suppress
+from dataclasses import replace
 from functools import partial
 
 from pydantic import ValidationError
 
 from pfspark.errors import LakeError
+from pfspark.model.schemas import IMAP_MAPPING
 from pfspark.query.syncs import sync_health
 from pfspark.query.syncs.sync_health import Health
 from pfspark.replication.hosts.access import PostponedError, read_peer
 from pfspark.replication.hosts.peers import Peer
+from pfspark.storage.remote.tables import latest_versions
+from pfspark.storage.snapshot import Snapshot
 from pfspark.sync.store import AnyStore
 
 logger = logging.getLogger(__name__)
@@ -41,9 +46,17 @@ def _syncs_of_peer(store: AnyStore, peer: Peer, may_postpone: bool) -> list[Heal
     if not (peer.snapshot and peer.has_copies):  # the rounds report that
         return None
     try:
-        return read_peer(store.tables, peer, partial(sync_health.read, peer.snapshot, org=peer.org), may_postpone=may_postpone)
+        return read_peer(store.tables, peer, partial(_read_syncs, peer.snapshot, peer.org), may_postpone=may_postpone)
     except PostponedError:
         return None
     except (LakeError, ValidationError) as error:
         logger.warning("The tables cannot be compared with those of host %s: %s", peer.host, error)
         return None
+
+
+def _read_syncs(snapshot: Snapshot, org: str) -> list[Health]:
+    """Return a peer's syncs. If the driver follows its log, one lookup serves all steps of the read."""
+    if snapshot.tables.driver.is_available:
+        with suppress(LakeError):  # the read finds out whether the table is absent or damaged
+            snapshot = replace(snapshot, user_table_versions=latest_versions(snapshot.tables, [IMAP_MAPPING]) or {})
+    return sync_health.read(snapshot, org=org)
