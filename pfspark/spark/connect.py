@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Sequence
+from concurrent.futures import Executor
 from typing import TYPE_CHECKING, Any, cast
 from weakref import WeakKeyDictionary, WeakSet
 
@@ -51,8 +52,11 @@ def describe[T](spark: SparkSession, sql: str, read: Callable[[DataFrame], T]) -
     return describe_all(spark, [sql], read)
 
 
-def describe_all[T](spark: SparkSession, statements: Sequence[str], read: Callable[..., T]) -> T:
-    """Call `read` with one DataFrame per `DESCRIBE` statement. If the server allows it, only its query takes a request."""
+def describe_all[T](spark: SparkSession, statements: Sequence[str], read: Callable[..., T], pool: Executor | None = None) -> T:
+    """Call `read` with one DataFrame per `DESCRIBE` statement. If the server allows it, only its query takes a request.
+
+    Otherwise each statement runs on its own, in the `pool` if there is one.
+    """
     if accepts_subplans(spark):
         try:
             return read(*(_deferred(spark, each) for each in statements))
@@ -61,7 +65,7 @@ def describe_all[T](spark: SparkSession, statements: Sequence[str], read: Callab
             logging.getLogger(__name__).info("Running each DESCRIBE on its own, because the server refuses a subplan: %r", error)
             _REFUSE_SUBPLANS.add(spark)
             return result
-    return read(*map(spark.sql, statements))
+    return read(*(pool.map if pool else map)(spark.sql, statements))
 
 
 def declared(frame: DataFrame, schema: StructType) -> DataFrame:

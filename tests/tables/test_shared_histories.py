@@ -17,7 +17,6 @@ def test_tables_share_the_query_for_their_histories_unless_one_is_gone(hosts, mo
     eu.replicate(), us.replicate()
     queries, describe_all = [], connect.describe_all
     monkeypatch.setattr(connect, "describe_all", lambda *args: queries.append(len(args[1])) or describe_all(*args))
-    monkeypatch.setattr(member, "THREADS", 1)
     assert (eu.replicate(), queries) == ({}, [3])
     eu["b"].sql("INSERT INTO $t VALUES (1)")
     assert eu.replicate() == {"b": {"rows_sent": 1}}

@@ -13,6 +13,7 @@ from typing import NamedTuple
 from pfspark.errors import OtherWriterError, PfsparkError, RefusedError
 from pfspark.model.units import counted
 from pfspark.query.syncs.sync_health import Health, TableFacts
+from pfspark.spark import connect
 from pfspark.spark.execution.evaluator import Evaluator
 from pfspark.spark.runtime.quiet_logging import suppress_error_logs
 from pfspark.storage.failures import SPARK_ERRORS, short_cause
@@ -33,7 +34,7 @@ from pfspark.sync.table.change_sets.listing import Folder, read_contents
 from pfspark.sync.table.checks.cross_check import CrossCheck
 from pfspark.sync.table.checks.verification import Verification, verify
 from pfspark.sync.table.comparing.comparison import equals_replicated
-from pfspark.sync.table.delta.history import History, read_histories
+from pfspark.sync.table.delta.history import RECENT_COMMITS, History, read_histories
 from pfspark.sync.table.delta.view import TableView
 from pfspark.sync.table.life import Action
 from pfspark.sync.table.life.observation import Observation, Progress, is_behind, observe, observe_table, position_of
@@ -182,19 +183,24 @@ def _is_expected(records: Records, health: Health | None) -> bool:
 
 
 def _read_histories(site: Site, tables: Sequence[str], pool: ThreadPoolExecutor) -> dict[str, History]:
-    """Return the latest commits of some tables by their SQL names. The tables of a query that fails are left out."""
+    """Return the latest commits of some tables by their SQL names. The tables of a query that fails are left out.
+
+    The `pool` runs several queries at once if these include their statements. Otherwise it runs the statements of one query.
+    """
+    spark = site.tables.spark
+    has_subplans = connect.accepts_subplans(spark)
 
     def read(names: Sequence[str]) -> dict[str, History]:
         try:
             with suppress_error_logs():
-                return read_histories(site.tables.spark, names)
+                return read_histories(spark, names, RECENT_COMMITS, None if has_subplans else pool)
         except SPARK_ERRORS as error:  # even a lack of memory can be due to one table, which must not stop the others
             logger.info("Reading the histories of %s separately: %s", counted(len(names), "table"), short_cause(error))
             return {}
 
-    queries = max(min(THREADS, len(tables)), math.ceil(len(tables) / HISTORIES_PER_QUERY))
+    queries = max(min(THREADS, len(tables)) if has_subplans else 0, math.ceil(len(tables) / HISTORIES_PER_QUERY))
     groups = (tables[first::queries] for first in range(queries))
-    return {name: each for found in pool.map(read, groups) for name, each in found.items()}
+    return {name: each for found in (pool.map if has_subplans else map)(read, groups) for name, each in found.items()}
 
 
 def _try_to_observe_table(

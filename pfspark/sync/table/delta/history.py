@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Mapping, Sequence
+from concurrent.futures import Executor
 from dataclasses import dataclass
 from enum import Enum, auto
 from functools import reduce
@@ -267,14 +268,19 @@ def read_history(spark: SparkSession, table: str, count: int = RECENT_COMMITS) -
     return read_histories(spark, [table], count)[table]
 
 
-def read_histories(spark: SparkSession, tables: Sequence[str], count: int = RECENT_COMMITS) -> dict[str, History]:
-    """Return the latest commits of several tables by their SQL names, with one query. It fails if any table cannot be read."""
+def read_histories(
+    spark: SparkSession, tables: Sequence[str], count: int = RECENT_COMMITS, pool: Executor | None = None
+) -> dict[str, History]:
+    """Return the latest commits of several tables by their SQL names, with one query. It fails if any table cannot be read.
+
+    `pool` is as in `connect.describe_all`.
+    """
 
     def collect(*histories: DataFrame) -> list[dict[str, Any]]:
         numbered = (each.selectExpr("*", f"{position} AS position") for position, each in enumerate(histories))
         return to_records(_summarized(reduce(lambda left, right: left.union(right), numbered)))
 
-    rows = connect.describe_all(spark, [f"DESCRIBE HISTORY {each} LIMIT {count}" for each in tables], collect)
+    rows = connect.describe_all(spark, [f"DESCRIBE HISTORY {each} LIMIT {count}" for each in tables], collect, pool)
     return {name: _parsed([row for row in rows if row["position"] == position], count) for position, name in enumerate(tables)}
 
 
