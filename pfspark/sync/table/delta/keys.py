@@ -12,6 +12,8 @@ from pyspark.sql import DataFrame
 from pyspark.sql import functions as F
 
 from pfspark.errors import UsageError
+from pfspark.spark.runtime.tuning import session_for_rows
+from pfspark.spark.scratch.checkpoint import rebound
 from pfspark.storage import locations
 from pfspark.sync.table.delta.fallbacks import try_read
 from pfspark.sync.table.delta.layouts import KEY_PROPERTY
@@ -77,7 +79,8 @@ def unique_column(table: UserTable) -> str | None:
 
     def search() -> str | None:
         in_sample = _unique_in(table.rows().limit(_SAMPLED_ROWS), candidates)
-        return next((names[each] for each in _unique_in(table.rows(), in_sample[:1])), None)
+        rows = rebound(table.rows(), session_for_rows(table.spark, table.estimated_rows))
+        return next((names[each] for each in _unique_in(rows, in_sample[:1])), None)
 
     return try_read(search, f"Cannot search {table.name.shown} for a unique column")
 

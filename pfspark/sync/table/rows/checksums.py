@@ -31,16 +31,20 @@ class Checksum(BaseModel, frozen=True):
         return Checksum(rows=self.rows - other.rows, hashes=self.hashes - other.hashes)
 
 
-def aggregated(hashed: DataFrame, *by: str) -> DataFrame:
-    """Return the number of `rows` and the sum of the `hashes` of a DataFrame that has a column `hash`, in all or `by` group."""
-    return hashed.groupBy(*by).agg(F.count("*").alias("rows"), sum_of_hashes(F.col("hash")).alias("hashes"))
+def aggregated(hashed: DataFrame) -> DataFrame:
+    """Return one row with the number of `rows` and the sum of the `hashes` of a DataFrame that has a column `hash`."""
+    return hashed.agg(F.count("*").alias("rows"), sum_of_hashes(F.col("hash")).alias("hashes"))
 
 
 def checksums(*hashed: DataFrame) -> list[Checksum]:
     """Return the checksum of each of some DataFrames that have a `hash`, with one query."""
     numbered = union_all(*(each.select("hash", F.lit(position).alias("position")) for position, each in enumerate(hashed)))
-    found = {row.pop("position"): Checksum(**row) for row in to_records(aggregated(numbered, "position"))}
-    return [found.get(position, Checksum()) for position in range(len(hashed))]
+    # One aggregation has one shuffle, and without groups it needs no lookup for each row.
+    parts = {position: F.col("position") == position for position in range(len(hashed))}
+    counts = (F.count_if(is_part).alias(f"rows{position}") for position, is_part in parts.items())
+    sums = (sum_of_hashes(F.when(is_part, F.col("hash"))).alias(f"hashes{position}") for position, is_part in parts.items())
+    [row] = to_records(numbered.agg(*counts, *sums))
+    return [Checksum(rows=row[f"rows{position}"], hashes=row[f"hashes{position}"]) for position in parts]
 
 
 def sized_checksums(evaluator: Evaluator, hashed: Sequence[DataFrame], rows: int) -> list[Checksum]:
