@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import replace
 
 from pfspark.errors import DamageError, NoLakeError
 from pfspark.model.constants import RoundKind
@@ -12,7 +14,7 @@ from pfspark.storage import locations
 from pfspark.storage.backends.backend import Backend
 from pfspark.storage.backends.peer.followed_lake import FollowedLake
 from pfspark.storage.backends.spark.log import LookupCost
-from pfspark.storage.remote.files import LakeFiles, concurrently
+from pfspark.storage.remote.files import IncompleteViewError, LakeFiles, concurrently
 from pfspark.storage.rounds import ledger_queries
 from pfspark.storage.rounds.ledger import LEDGER, AsOf, LedgerRow
 from pfspark.storage.rounds.ledger_summary import LedgerSummary
@@ -53,6 +55,14 @@ def reads_committed_directory(tables: Backend, is_continuous: bool) -> bool:
 def latest_versions(tables: Backend, names: Sequence[str]) -> dict[str, int] | None:
     """Return the versions of a peer's tables, or None in a catalog, where the lookup needs queries that a share refuses."""
     return None if tables.location.may_be_shared else dict(zip(names, concurrently(tables.log.version, names), strict=True))
+
+
+def pinning_latest(snapshot: Snapshot, name: str) -> Snapshot:
+    """Pin the latest version of a peer's optional table if its log is followed, so that a read looks it up only once."""
+    if isinstance(snapshot.tables, RemoteTables):
+        with suppress(IncompleteViewError):  # the read finds out whether the table is absent or damaged
+            return replace(snapshot, user_table_versions={name: snapshot.tables.log.version(name)})
+    return snapshot
 
 
 def forget(tables: Backend, *names: str) -> None:

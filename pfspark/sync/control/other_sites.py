@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import logging
-from contextlib import suppress
-from dataclasses import replace
 from functools import partial
 
 from pydantic import ValidationError
@@ -15,7 +13,7 @@ from pfspark.query.syncs import sync_health
 from pfspark.query.syncs.sync_health import Health
 from pfspark.replication.hosts.access import PostponedError, read_peer
 from pfspark.replication.hosts.peers import Peer
-from pfspark.storage.remote.tables import latest_versions
+from pfspark.storage.remote.tables import pinning_latest
 from pfspark.storage.snapshot import Snapshot
 from pfspark.sync.store import AnyStore
 
@@ -55,8 +53,4 @@ def _syncs_of_peer(store: AnyStore, peer: Peer, may_postpone: bool) -> list[Heal
 
 
 def _read_syncs(snapshot: Snapshot, org: str) -> list[Health]:
-    """Return a peer's syncs. If the driver follows its log, one lookup serves all steps of the read."""
-    if snapshot.tables.driver.is_available:
-        with suppress(LakeError):  # the read finds out whether the table is absent or damaged
-            snapshot = replace(snapshot, user_table_versions=latest_versions(snapshot.tables, [IMAP_MAPPING]) or {})
-    return sync_health.read(snapshot, org=org)
+    return sync_health.read(pinning_latest(snapshot, IMAP_MAPPING), org=org)
