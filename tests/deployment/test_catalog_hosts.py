@@ -11,8 +11,8 @@ from tests.support.processes import environment
 
 pytestmark = pytest.mark.integration
 
-MAX_QUERIES = {"sending pass": 28, "sending round": 29, "pulling round": 39, "writing pass": 25, "idle pass": 9}
-"""The limits for one changed row. Each round takes one query less if the last change was in the same cycle."""
+MAX_QUERIES = {"sending pass": 30, "sending round": 30, "pulling round": 40, "writing pass": 28, "idle pass": 10}
+"""The limits for one changed row. Each has two to spare: a new cycle takes a commit, and a slow step another check."""
 
 
 def run_script(service, name, **env):

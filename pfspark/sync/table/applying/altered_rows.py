@@ -107,7 +107,7 @@ def compare_versions(table: TableView, records: Records, intended: State, writte
         as_read = before = row_checks.written_rows(current) if intended.table.key else row_instances.recorded_rows(current)
     # The records that this pass has stored.
     updated = stored.where(lambda column: column("step") == intended.step).node
-    return records.evaluator.run(
+    return records.evaluator.run_few(
         row_checks.altered_records(current, updated=updated, as_read=as_read, before=before, after=after)
     )
 

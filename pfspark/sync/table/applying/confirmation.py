@@ -81,10 +81,14 @@ def _altered_records(
     intention = intended.intention
     assert intention is not None
     subject = f"Cannot compare version {write.commit.version} of {table.name.shown} with the one before"
-    if try_read(lambda: is_as_intended(records.evaluator, table, write, intention, intended.table.key, keys), subject):
+    is_right = try_read(lambda: is_as_intended(records.evaluator, table, write, intention, intended.table.key, keys), subject)
+    if is_right:
         return None
     logger.info("Comparing all rows of %s to check version %d", table.name.shown, write.commit.version)
-    altered = try_read(lambda: compare_versions(table, records, intended, write.commit.version, reads_earlier=True), subject)
+    altered = None
+    # If the earlier version has just failed, only concurrent edits are worth another attempt. Nothing else tells these apart.
+    if is_right is not None or concurrent_edits(table, intended, write.commit.version):
+        altered = try_read(lambda: compare_versions(table, records, intended, write.commit.version, reads_earlier=True), subject)
     try:
         with suppress_error_logs():
             altered = altered or compare_versions(table, records, intended, write.commit.version, reads_earlier=False)
