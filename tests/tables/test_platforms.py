@@ -62,7 +62,9 @@ def test_write_is_checked_after_a_kill_without_the_version_before_it(copies, man
     monkeypatch.setattr(table_writes, "_merge_statement", lambda *given: statement(*given).replace("= source.c1", "= 'altered'"))
     with pytest.raises(Killed):
         b.sync(progress=at_write(kill, after=True))
-    assert b.send() == {"known": 3, "unkept": 1} and "stored with other values" in b.notices[0] and a.sync() == {"known": 4}
+    assert b.send() == {"known": 3, "unkept": 2} and "stored with other values" in b.notices[0]
+    assert a.sync() == {"known": 4, "unkept": 1} and a.values()[1] == "a"
+    assert "differs from the table of site A" in b.notices[1] and "differs from the table of site B" in a.notices[0]
 
 
 def test_hidden_generated_and_identity_columns_are_reported(copies, managed, caplog):
