@@ -19,7 +19,7 @@ INTERVAL_S = 0.25
 class _Sampler:
     def __init__(self) -> None:
         self._ticks: dict[tuple[int, int], int] = {}
-        """The last seen time of each process, by its ID and start time. That of its children would count them twice."""
+        """The last sampled time of each process, by its ID and start time. It excludes children, which have their own entries."""
         self._lock = threading.Lock()
         threading.Thread(target=self._keep_sampling, daemon=True).start()
 
