@@ -417,9 +417,9 @@ def read_contents(lookup: Lookup, positions: Sequence[Position]) -> Contents:
     replica_state = lookup.state.restricted(folders).restricted(Relation.of([{"store": store}], "store string"))
     stored = evaluator.run_all({name: replica_state.node(name) for name in ("state", "replicas")})
     # The ranges of change numbers that the store's active replicas have applied, and those whose content they hold.
-    readable = state_rules.own_rows(stored["state"].node, replicas=items.open_to_readers(stored["replicas"].node))
-    applied = state_rules.ranges_of(readable, entry=Entry.APPLIED)
-    content = state_rules.contents(applied, empty=state_rules.ranges_of(readable, entry=Entry.EMPTY))
+    state, readable = stored["state"].node, items.open_to_readers(stored["replicas"].node)
+    applied = state_rules.ranges_of(state_rules.own_rows(state, replicas=readable), entry=Entry.APPLIED)
+    content = state_rules.contents_of(state, replicas=readable)
     changes = _unsettled_changes(lookup, folders, positions)
     # Local edits that are submitted, but have no change number yet, count too.
     edits = lookup.where(pending.edits(lookup, org, store=store, action=(Action.POST, *REVISION_ACTIONS)), folder=ids)

@@ -26,9 +26,9 @@ from pfspark.spark.graph.pushdown import any_of
 from pfspark.sync.table.rows import columns
 from pfspark.sync.table.rows.bounds import Bounds, as_literals, bounded_columns, bounds_of
 from pfspark.sync.table.rows.row_identity import RowIdentity
-from pfspark.sync.table.rows.sizing import BROADCAST_KEYS
+from pfspark.sync.table.rows.sizing import BROADCAST_KEYS, NAMED_KEYS
 
-MAX_RANGES = 32
+MAX_RANGES = NAMED_KEYS
 """The number of groups into which the keys are divided. Each becomes a range, so up to this many keys are named exactly."""
 
 

@@ -18,8 +18,11 @@ from pfspark.spark.runtime.tuning import BULK_ROWS
 
 BROADCAST_KEYS = 500_000
 IN_PLACE_BYTES = 256 << 10
-NAMED_KEYS = 100
-"""The most keys that a filter names one by one, which saves the job that would broadcast them for a join."""
+NAMED_KEYS = 32
+"""The most keys that a filter names one by one, which saves the job that would broadcast them for a join.
+
+Spark's plans show these keys. The limit is that of a `KeyFilter`, which has to name as many so that Delta can skip files.
+"""
 NO_KEYS = Relation.empty(struct("key string"))
 
 
