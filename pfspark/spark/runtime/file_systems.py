@@ -68,6 +68,19 @@ class HadoopApi:
         opening = file_system.openFile(path).opt("fs.option.openfile.length", str(length)).build()
         return self._apache.hadoop.util.functional.FutureIO.awaitFuture(opening)  # `get` would wrap the connector's exception
 
+    def put_empty(self, file_system: Any, path: Any) -> None:
+        """Create or replace an empty file. S3A is told not to check first whether a directory has that path."""
+        file_system.createFile(path).overwrite(True).recursive().opt("fs.s3a.create.performance", "true").build().close()
+
+    def delete_file(self, file_system: Any, path: Any) -> None:
+        """Delete a file if it exists. With Hadoop's bulk deletion, S3A looks up neither the object nor its directory.
+
+        Raises:
+            PermissionError: If the file system reports that it has kept the file. Other failures are the JVM's.
+        """
+        for failure in self._apache.hadoop.io.wrappedio.WrappedIO.bulkDelete_delete(file_system, path.getParent(), [path]):
+            raise PermissionError(failure.getValue())
+
     def names(self, statuses: Any) -> list[str]:
         """Return the names in the listing of a directory, without a call to the JVM for each. They must contain no comma."""
         listed = self._apache.commons.lang3.ArrayUtils.toString(self._apache.hadoop.fs.FileUtil.stat2Paths(statuses))

@@ -94,10 +94,10 @@ class Claim:
             logger.info("Others wait until the claim %s expires: %s", self._name, short_cause(error))
 
     def _write(self) -> None:
-        self._files.create(self._api.path(f"{self._directory}/{self._name}"), True).close()
+        self._api.put_empty(self._files, self._api.path(f"{self._directory}/{self._name}"))
 
     def _delete(self, name: str) -> None:
-        self._files.delete(self._api.path(f"{self._directory}/{name}"), False)
+        self._api.delete_file(self._files, self._api.path(f"{self._directory}/{name}"))
 
 
 def _is_abandoned(claim: str) -> bool:

@@ -108,7 +108,7 @@ class ProcessLocks:
             else:
                 try:
                     stack.enter_context(Claim(spark, f"{directory}/{COMMIT_LOCKS}", table).held())
-                except SPARK_ERRORS as error:
+                except (PermissionError, *SPARK_ERRORS) as error:
                     if is_process_failure(error) or is_temporary(error):
                         raise
                     self._require_declaration(f"its lock cannot be written: {short_cause(error)}")
