@@ -20,7 +20,6 @@ from pfspark.spark.data.conversion import struct
 from pfspark.spark.data.relation import Columns, Relation
 from pfspark.spark.execution.evaluator import PUSHED_KEYS, Evaluator
 from pfspark.spark.jobs import labels
-from pfspark.spark.jobs.watchdog import report_progress
 from pfspark.spark.scratch.scopes import scope
 from pfspark.storage.snapshot import Snapshot
 
@@ -127,7 +126,6 @@ def copy_from_period(
     """
 
     def locate(snapshot: Snapshot) -> tuple[Relation, pa.Table]:
-        report_progress()  # a query that failed because it was cancelled must not be repeated
         in_period = added_between(offered_content(snapshot), *period)
         return in_period, _locate(evaluator, in_period, hashes)
 
@@ -136,7 +134,6 @@ def copy_from_period(
         return hashes
 
     def find_stored(snapshot: Snapshot) -> tuple[datetime | None, Relation]:
-        report_progress()
         own = content_of(snapshot)
         since = None if own.is_cached else pc.min(locations["at"]).as_py()
         return since, evaluator.run_few(evaluator.matching(_added_since(own, since).select(HASHES), hashes).fetched().node)

@@ -23,6 +23,7 @@ from pfspark.spark.data import limits
 from pfspark.spark.data.conversion import empty_frame, local_frame, rows_of, schema_of, struct, to_arrow_together
 from pfspark.spark.data.matches import Matches, arrow_filter, matches_nothing, matching_rows
 from pfspark.spark.data.relation import Relation, Unfetched, conformed
+from pfspark.spark.jobs.watchdog import report_progress
 from pfspark.spark.runtime.quiet_logging import suppress_error_logs
 from pfspark.storage.backends.backend import Backend
 from pfspark.storage.backends.table_rows import projection
@@ -156,6 +157,7 @@ class Snapshot:
                 with suppress_error_logs():
                     return query(replace(self, defers_reads=True))
             except (LakeError, PySparkException) as error:
+                report_progress()  # raises if the query has failed because it was cancelled, so that it is not repeated
                 logger.info("Opening the tables of %s one by one, because their query has failed: %r", self.tables.where, error)
         return query(self)
 

@@ -79,3 +79,19 @@ def test_hosts_exchange_edits_with_a_base_upserts_and_undeletions(two_hosts, spa
         assert two_hosts.bodies(store, "/Sales") == [*named("back", "brief", "old"), ("row", b"new row")]
         assert [record["losers"] for record in lake.lines("items") if record["conflict"]] == [["PFS1:2"]]
     assert last_round_times(paris._context.tables.snapshot())["main"] - ahead < timedelta(seconds=1)
+
+
+@pytest.mark.exhaustive
+@pytest.mark.data_loss
+def test_flush_whose_caller_has_released_the_writer_role_finds_a_later_edit(copy_one_round_lake, spark):
+    path = copy_one_round_lake("lake")
+    with Lake.open(path, spark) as lake, Lake.open(path, spark) as other:
+        runner = lake._context.runner
+        lake.run(flush=True)
+        lake.post("PFS1", "/Sales", b"", "before")
+        rounds = runner.flush()
+        next(rounds)
+        runner.release_writer()
+        other.post("PFS1", "/Sales", b"", "meanwhile")
+        assert [*rounds]
+        assert sorted(row["name"] for row in lake.items("PFS2").collect()) == ["before", "first", "meanwhile"]

@@ -11,6 +11,8 @@ import pytest
 
 from pfspark.spark.jobs.threads import inheriting_thread_pool
 from pfspark.spark.jobs.watchdog import Watched, report_progress
+from pfspark.storage.tables import Tables
+from tests.support.connect import call_as_client
 from tests.support.processes import ROOT
 
 pytestmark = pytest.mark.integration
@@ -37,6 +39,25 @@ def check_cancellation(spark, timeout_s):
 @pytest.mark.exhaustive
 def test_stalled_job_is_cancelled_and_a_slow_one_is_not(spark):
     check_cancellation(spark, 5)
+
+
+def cancel_a_query_of_a_lake(spark, schema):
+    queries = []
+
+    def query(snapshot):
+        queries.append(snapshot.defers_reads)
+        return sleeping(spark, 1, 600_000).collect()
+
+    snapshot = Tables.create(spark, schema).snapshot()
+    sleeping(spark, 1, 0).collect()
+    watched = Watched(spark, lambda: snapshot.optimistically(query))
+    assert not watched.wait(10)
+    assert isinstance(watched.future.exception(60), CancelledError) and queries == [True]
+
+
+@pytest.mark.exhaustive
+def test_cancelled_query_through_spark_connect_is_not_repeated(service):
+    call_as_client(service, cancel_a_query_of_a_lake, "spark_catalog.cancelled_lake")
 
 
 def test_interrupt_cancels_the_work(spark, monkeypatch):
