@@ -86,12 +86,16 @@ def test_hosts_exchange_edits_with_a_base_upserts_and_undeletions(two_hosts, spa
 def test_flush_whose_caller_has_released_the_writer_role_finds_a_later_edit(copy_one_round_lake, spark):
     path = copy_one_round_lake("lake")
     with Lake.open(path, spark) as lake, Lake.open(path, spark) as other:
+
+        def arrived():
+            return sorted(row["name"] for row in other.items("PFS2").collect())
+
         runner = lake._context.runner
         lake.run(flush=True)
         lake.post("PFS1", "/Sales", b"", "before")
         rounds = runner.flush()
-        next(rounds)
+        while "before" not in arrived():
+            next(rounds)
         runner.release_writer()
         other.post("PFS1", "/Sales", b"", "meanwhile")
-        assert [*rounds]
-        assert sorted(row["name"] for row in lake.items("PFS2").collect()) == ["before", "first", "meanwhile"]
+        assert [*rounds] and arrived() == ["before", "first", "meanwhile"]
