@@ -6,6 +6,7 @@ import pytest
 
 from pfspark import cli
 from pfspark.errors import RefusedError, UsageError
+from pfspark.sync.table.change_sets.batches import BatchReader
 from tests.support.schemas import assert_equal_without_problems, schemas, settle
 from tests.support.table_sync import commits
 
@@ -121,3 +122,33 @@ def test_conflicts_of_a_table_without_a_key_are_settled(hosts):
     assert [us.lake.settle_conflicts("t", "loser", "id = 1"), us.lake.settle_conflicts("t")] == [1, 1]
     assert_equal_without_problems(us, eu)
     assert eu["t"].values().keys() == {1, 2, 3}
+
+
+@pytest.mark.exhaustive
+@pytest.mark.data_loss
+def test_conflicts_of_a_large_table_decode_its_first_copy_only_if_that_has_one(hosts, low_thresholds, monkeypatch):
+    """In `edited`, both sites change rows of the first copy. In `merged`, US starts with a row that differs from the copy's."""
+    eu, us = hosts
+    low_thresholds(BROADCAST_KEYS=100, MAX_CHANGE_SETS=100, MIN_SUPERSEDED=100)
+    for name in "edited", "merged":
+        eu[name].create("SELECT int(id), 'old' AS v FROM range(0, 40, 1, 1)")
+    us["merged"].create("SELECT 1 AS id, 'us' AS v")
+    eu.replicate(keys=dict.fromkeys(("edited", "merged"), "id")), us.replicate(), us.decide(merged="approve")
+    eu["edited"].sql("UPDATE $t SET v = 'eu' WHERE id IN (1, 3)", "DELETE FROM $t WHERE id = 2")
+    us["edited"].sql("UPDATE $t SET v = 'us' WHERE id IN (1, 2, 4)")
+    eu.replicate(), us.replicate()
+    decoded, with_values = [], BatchReader.with_values
+    monkeypatch.setattr(BatchReader, "with_values", lambda reader: (decoded.append(reader.count), with_values(reader))[1])
+
+    def listed(name):
+        decoded.clear()
+        return sorted(map(tuple, us.lake.table_conflicts(name, winners=True).select("id", "v", "_winner.v").collect()))
+
+    assert listed("edited") == [(1, "eu", "us"), (2, None, "us")] and max(decoded) == 6
+    assert listed("merged") == [(1, "us", "old")] and max(decoded) == 41
+    assert [us.lake.settle_conflicts(name, "loser") for name in ("edited", "merged")] == [2, 1]
+    assert_equal_without_problems(us, eu)
+    unchanged = dict.fromkeys(range(40), "old")
+    assert eu["merged"].values() == unchanged | {1: "us"}
+    assert eu["edited"].values() == {id: v for id, v in (unchanged | {1: "eu", 3: "eu", 4: "us"}).items() if id != 2}
+    assert listed("edited") == listed("merged") == []
