@@ -20,6 +20,7 @@ from pyspark.sql import SparkSession
 
 from pfspark import Lake
 from pfspark.lake.syncs import Syncs
+from pfspark.spark.runtime.tuning import session_for_rows
 from pfspark.spark.session import open_session
 from tests.support import s3
 from tests.support.connect import FOR_SMALL_LAKES, running_server
@@ -112,7 +113,8 @@ def tasks(spark, eu, us, rows: int) -> Iterator[tuple[str, Callable[[], object],
         return us.replicate()[count]
 
     def copy_bare() -> None:
-        spark.sql(f"CREATE TABLE {eu.table.replace('sales', 'bare')} USING delta AS SELECT * FROM {eu.table}")
+        statement = f"CREATE TABLE {eu.table.replace('sales', 'bare')} USING delta AS SELECT * FROM {eu.table}"
+        session_for_rows(spark, rows).sql(statement)
 
     feed = "TBLPROPERTIES (delta.enableChangeDataFeed = true)"
     spark.sql(f"CREATE TABLE {eu.table} USING delta {feed} AS {ORDERS.format(rows=rows)}")
