@@ -141,10 +141,12 @@ def by_key(versions: DataFrame, *, are_keys_unique: bool) -> DataFrame:
 
 
 def _resolved(keys: DataFrame) -> DataFrame:
-    """Add the `winner`, the `losers` and the `superseded` versions to the result of `by_key`."""
+    """Return the `winner`, the `losers` and the `superseded` versions of each `key` in the result of `by_key`."""
     unknown = {"winner": ROW_VERSION, "losers": f"array<{ROW_VERSION}>", "superseded": predecessors.TYPE}
     unresolved = keys.withColumns({name: F.lit(None).cast(kind) for name, kind in unknown.items()})
-    return with_versions(unresolved, F.col("version"), F.col("more"))
+    resolved = with_versions(unresolved, F.col("version"), F.col("more"))
+    # Spark pushes no filter below a generator. It would otherwise repeat each step for each of its uses, in every filter.
+    return resolved.select("key", F.inline(F.array(F.struct(*unknown))))
 
 
 @rule(f"key string, winner {ROW_VERSION}, losers array<{ROW_VERSION}>")
