@@ -19,6 +19,7 @@ from pfspark.spark.execution.evaluator import Evaluator
 from pfspark.storage.delta import table_creation
 from pfspark.storage.delta.quoting import in_list
 from pfspark.storage.failures import SPARK_ERRORS, short_cause
+from pfspark.storage.scratch import Scratch
 from pfspark.storage.tables import Tables
 from pfspark.sync.control.options import Options
 from pfspark.sync.records import digest
@@ -55,7 +56,8 @@ def forget(tables: Tables, *syncs: Health) -> None:
 def _append(tables: Tables, rows: Relation) -> None:
     if not table_creation.has_optional(tables, IMAP_MAPPING):
         table_creation.add_tables(tables, [IMAP_MAPPING])
-    tables.writer.append(IMAP_MAPPING, Evaluator(tables.session).rows_to_append(rows))
+    evaluator = Evaluator(tables.session, Scratch(tables).materializer)  # it generates code to write many held deletions
+    tables.writer.append(IMAP_MAPPING, evaluator.rows_to_append(rows))
 
 
 class PendingHealth:

@@ -162,6 +162,8 @@ def _limit_each_deletion(decisions: Decisions, limit: Limit, held: Held, directi
         rows=held.rows.union(undecided),
         sends_approved=held.sends_approved or (direction is Wait.SEND and not approved.is_empty),
     )
+    if undecided.is_empty and rejected.is_empty:
+        return excess.decisions, held
     return _decide_without_deletions(excess.decisions, direction, approved, rejected), held
 
 
