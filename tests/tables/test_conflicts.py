@@ -129,7 +129,7 @@ def test_conflicts_of_a_table_without_a_key_are_settled(hosts):
 def test_conflicts_of_a_large_table_decode_its_first_copy_only_if_that_has_one(hosts, low_thresholds, monkeypatch):
     """In `edited`, both sites change rows of the first copy. In `merged`, US starts with a row that differs from the copy's."""
     eu, us = hosts
-    low_thresholds(BROADCAST_KEYS=100, MAX_CHANGE_SETS=100, MIN_SUPERSEDED=100)
+    low_thresholds(MAX_CHANGE_SETS=100, MIN_SUPERSEDED=100)
     for name in "edited", "merged":
         eu[name].create("SELECT int(id), 'old' AS v FROM range(0, 40, 1, 1)")
     us["merged"].create("SELECT 1 AS id, 'us' AS v")

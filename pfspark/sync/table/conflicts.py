@@ -19,15 +19,16 @@ from pfspark import cnset
 from pfspark.errors import UsageError
 from pfspark.query.lookup import Lookup
 from pfspark.rules import row_conflicts, row_versions
+from pfspark.spark.data.conversion import struct
 from pfspark.spark.data.relation import Relation
 from pfspark.spark.runtime.quiet_logging import suppress_error_logs
 from pfspark.storage.failures import short_cause
-from pfspark.sync.table.change_sets.batches import BatchReader, open_batches
+from pfspark.sync.table.change_sets.batches import BatchReader, open_batches, versions_of_same_keys
 from pfspark.sync.table.change_sets.listing import Listing, Position, list_change_sets, open_folder
 from pfspark.sync.table.comparing.values import change_sets_with, composed_rows
 from pfspark.sync.table.rows import columns
 from pfspark.sync.table.rows.row_identity import RowIdentity
-from pfspark.sync.table.rows.sizing import BROADCAST_KEYS, for_join, is_bulk, lazy, reusable
+from pfspark.sync.table.rows.sizing import for_join, is_bulk, lazy
 
 ADDED_COLUMNS = ("_store", "_at", "_deleted")
 WINNER_COLUMNS = ("_winner", "_differs")
@@ -130,36 +131,25 @@ def read_conflicts(lookup: Lookup, org: str, store: str, folder: str, path: str)
     if not listing.sets:
         raise UsageError(f"Folder {path} has no table at {store}. Synchronize one with it, or run rounds until its rows arrive.")
     schema = listing.schema(each.manifest for each in listing.sets)
-    # The versions of one writer supersede each other, so only a folder with several writers needs to be read.
-    has_several_writers = len({each.writer for each in listing.complete if each.versions}) > 1
-    reader = open_batches(listing, listing.complete if has_several_writers else (), schema)
-    versions = _versions_to_compare(reader)
-    if (losers := evaluator.run(row_versions.conflicts(versions.node))).is_empty:
-        reader = open_batches(listing, (), schema)
-    elif versions.estimated_rows < reader.count:  # the first copy, which has most values, seldom has a winner or a loser
-        heads = evaluator.run(row_versions.undominated(versions.node))
-        reader = open_batches(listing, change_sets_with(evaluator, reader.manifests, heads), schema)
-    return Conflicts(listing, schema, reader, reader.versions() if losers.is_empty else versions, losers)
+    versions = _versions_of_shared_keys(listing, schema)
+    losers = evaluator.run(row_versions.conflicts(versions.node))
+    manifests = [] if losers.is_empty else listing.complete
+    if is_bulk(sum(each.versions for each in manifests)):  # the first copy has most values, but seldom a winner or a loser
+        manifests = change_sets_with(evaluator, manifests, evaluator.run(row_versions.undominated(versions.node)))
+    return Conflicts(listing, schema, open_batches(listing, manifests, schema), versions, losers)
 
 
-def _versions_to_compare(reader: BatchReader) -> Relation:
-    """Return all versions of at least the keys that have several writers.
-
-    If one writer has most versions of a large table, the keys that only it has written are left out, which saves their shuffle.
-    """
-    evaluator, versions = reader.listing.lookup.evaluator, reader.versions()
-    if not is_bulk(reader.count):
-        return reusable(evaluator, versions)
-    by_writer = Counter[str]()
-    for each in reader.manifests:
-        by_writer[each.writer] += each.versions
-    [(main_writer, main_count)] = by_writer.most_common(1)
-    if reader.count - main_count > BROADCAST_KEYS:
-        return versions
-    others = open_batches(reader.listing, [each for each in reader.manifests if each.writer != main_writer], reader.schema)
-    keys = F.broadcast(others.versions().frame(evaluator.spark).select("key"))
-    matching = versions.frame(evaluator.spark).join(keys, "key", "left_semi")
-    return evaluator.run(lazy(matching, row_versions.VERSIONS, reader.count).node)
+def _versions_of_shared_keys(listing: Listing, schema: StructType) -> Relation:
+    """Return all versions of at least the keys that have several writers. The versions of one writer supersede each other."""
+    manifests, counts = [each for each in listing.complete if each.versions], Counter[str]()
+    for each in manifests:
+        counts[each.writer] += each.versions
+    if len(counts) < 2:
+        return Relation.empty(struct(row_versions.VERSIONS))
+    [(main_writer, _)] = counts.most_common(1)
+    others = open_batches(listing, [each for each in manifests if each.writer != main_writer], schema)
+    large = open_batches(listing, [each for each in manifests if each.writer == main_writer], schema)
+    return versions_of_same_keys(others, large)
 
 
 def _unreserved(name: str, names: Collection[str]) -> str:

@@ -35,7 +35,7 @@ from pfspark.sync.table.rows import columns, encoding
 from pfspark.sync.table.rows.bounds import BoundedColumn, Bounds, bounded_columns
 from pfspark.sync.table.rows.checksums import Checksum
 from pfspark.sync.table.rows.row_identity import RowIdentity
-from pfspark.sync.table.rows.sizing import listed
+from pfspark.sync.table.rows.sizing import for_join, lazy, listed, materialized
 
 ROWS_PER_TASK = 100_000
 """A change set with fewer versions is encoded in one task, so that a scan of many files does not make many tiny batches."""
@@ -182,6 +182,18 @@ def open_batches(
     hashes = lookup.values(batches, "hash") if only is None else only
     bodies = locate_bodies(lookup.evaluator, lookup.snapshot, hashes, _MISSING)
     return BatchReader(listing, with_versions, schema, batches, bodies)
+
+
+def versions_of_same_keys(others: BatchReader, large: BatchReader, *, with_batch: bool = False) -> Relation:
+    """Return the versions of `others`, and those of a `large` reader that have one of their keys, materialized.
+
+    The remaining versions of that reader are dropped as they are decoded, which saves their shuffle.
+    """
+    evaluator, schema = large.listing.lookup.evaluator, LOCATED_VERSIONS if with_batch else row_versions.VERSIONS
+    own = materialized(evaluator, others.versions(with_batch=with_batch).node, others.count)
+    keys = for_join(evaluator.spark, own.select(struct("key string")))
+    matching = large.versions(with_batch=with_batch).frame(evaluator.spark).join(keys, "key", "left_semi")
+    return evaluator.run(lazy(matching, schema, large.count).node).union(own)
 
 
 def _stored_bodies(

@@ -29,10 +29,10 @@ from pfspark.spark.data.relation import Relation
 from pfspark.spark.graph.dag import rule
 from pfspark.sync.store import Store
 from pfspark.sync.table.change_sets import batches, rewriting
-from pfspark.sync.table.change_sets.batches import LOCATED_VERSIONS, open_batches
+from pfspark.sync.table.change_sets.batches import LOCATED_VERSIONS, open_batches, versions_of_same_keys
 from pfspark.sync.table.change_sets.listing import Listing
 from pfspark.sync.table.change_sets.manifests import Manifest
-from pfspark.sync.table.rows.sizing import for_join, is_bulk, lazy, listed, materialized
+from pfspark.sync.table.rows.sizing import for_join, is_bulk, listed
 
 _IDENTITY = "key string, origin string, cn bigint"
 
@@ -117,12 +117,8 @@ def _dominated(listing: Listing, manifests: Sequence[Manifest], by_set: Mapping[
         return Relation.empty(struct(LOCATED_VERSIONS))
     *smaller, largest = sorted(manifests, key=attrgetter("versions"))
     hashes = {body for each in smaller for body in by_set[each.id]} - by_set[largest.id].keys()
-    others = open_batches(listing, smaller, StructType(), only=hashes).versions(with_batch=True)
-    later = materialized(evaluator, others.node, others.estimated_rows)
-    large = open_batches(listing, [largest], StructType()).versions(with_batch=True).frame(evaluator.spark)
-    contested = large.join(for_join(evaluator.spark, later.select(struct("key string"))), "key", "left_semi")
-    found = evaluator.run(lazy(contested, LOCATED_VERSIONS, largest.versions).node)
-    return evaluator.run(row_versions.dominated(found.union(later).node))
+    others, large = open_batches(listing, smaller, StructType(), only=hashes), open_batches(listing, [largest], StructType())
+    return evaluator.run(row_versions.dominated(versions_of_same_keys(others, large, with_batch=True).node))
 
 
 @rule("batch string, has_values boolean")
