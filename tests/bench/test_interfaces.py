@@ -21,7 +21,7 @@ from pyspark.sql import SparkSession
 from pfspark import Lake
 from pfspark.lake.syncs import Syncs
 from pfspark.spark.runtime.tuning import session_for_rows
-from pfspark.spark.session import open_session
+from pfspark.spark.session import JIT_OPTIONS, open_session
 from tests.support import s3
 from tests.support.connect import FOR_SMALL_LAKES, running_server
 from tests.support.cpu_time import cpu_seconds
@@ -31,6 +31,8 @@ from tests.support.s3 import s3_jars, s3_server
 __all__ = ["s3_jars", "s3_server"]
 
 SITES, SMALL_ROWS = ("eu", "us"), 1_000
+JVM_OPTIONS = f"{JIT_OPTIONS} -XX:ReservedCodeCacheSize=512m -XX:+UseParallelGC"
+SERVER_SETTINGS = SMALL | FOR_SMALL_LAKES | {"spark.driver.memory": "4g", "spark.driver.extraJavaOptions": JVM_OPTIONS}
 SHARED = ["region", "number", "amount", "placed", "note"]
 ORDERS = """
     SELECT concat('region ', id % 7) AS region, id AS number, CAST(id % 9973 / 7 AS DECIMAL(12, 2)) AS amount,
@@ -172,7 +174,7 @@ def sites(spark, interface: str, name: str) -> Iterator[list]:
 @contextmanager
 def session_of(interface: str) -> Iterator[SparkSession]:
     if interface == "connect":
-        with running_server(Path.cwd(), SMALL | FOR_SMALL_LAKES | {"spark.driver.memory": "4g"}) as url:
+        with running_server(Path.cwd(), SERVER_SETTINGS) as url:
             yield SparkSession.builder.remote(url).getOrCreate()
         return
     spark = open_session(lasting=True)
