@@ -186,7 +186,7 @@ def session_of(interface: str) -> Iterator[SparkSession]:
 def main() -> None:
     interface, large, report = sys.argv[1], int(sys.argv[2]), Path(sys.argv[3])
     with session_of(interface) as spark, report.open("w", buffering=1) as lines:
-        for rows in SMALL_ROWS, large:
+        for rows in sorted({SMALL_ROWS, large}):
             with sites(spark, interface, f"rows{rows}") as (eu, us):
                 for name, task, expected in tasks(spark, eu, us, rows):
                     started, cpu = time.perf_counter(), cpu_seconds()
