@@ -190,3 +190,12 @@ def test_summary_needs_consecutive_batches_and_ends_with_an_edit_or_a_loss(spark
         content=Relation.of(held, change_sets.SUMMARIES).node,
     )
     assert listed(credited) == {"intact": (True, None), "edited": (False, None), "lost": (False, None)}
+
+
+@pytest.mark.parametrize("rule", [row_versions.conflicts, row_versions.dominated], ids=["conflicts", "dominated"])
+def test_filters_do_not_repeat_the_resolution_of_a_key(spark, rule):
+    """Each repetition sorts the heads again, which is the last step and follows all others."""
+    versions = spark.range(1).selectExpr(
+        f"inline(from_json(string(id), 'array<struct<key:string,{row_versions.declared(':')}>>'))"
+    )
+    assert rule(versions)._jdf.queryExecution().optimizedPlan().toString().count("sort_array(") == 1
