@@ -174,8 +174,8 @@ def sites(spark, interface: str, name: str) -> Iterator[list]:
 @contextmanager
 def session_of(interface: str) -> Iterator[SparkSession]:
     if interface == "connect":
-        with running_server(Path.cwd(), SERVER_SETTINGS) as url:
-            yield SparkSession.builder.remote(url).getOrCreate()
+        with running_server(Path.cwd(), SERVER_SETTINGS) as url, SparkSession.builder.remote(url).getOrCreate() as spark:
+            yield spark
         return
     spark = open_session(lasting=True)
     if interface == "s3":

@@ -284,5 +284,6 @@ def _chosen(bodies: DataFrame, *, needed: DataFrame) -> DataFrame:
 def _as_content(bodies: Relation) -> Relation:
     """Return the rows of `content` for those that have a `body`. The others name one that is stored already."""
     given = StructType([each for each in bodies.columns if each.name in ("hash", "body", "envelope", "size")])
-    new = bodies.select(given).where(lambda column: column("body") >= b"")  # Spark and Arrow have no common test for null
+    # Spark and Arrow have no common test for null, and Spark Connect compares no column with bytes.
+    new = bodies.select(given).where(lambda column: column("body") == column("body"))
     return new.with_constant("at", datetime.now(UTC)).padded(schema_of("content"))
