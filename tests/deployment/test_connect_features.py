@@ -114,7 +114,6 @@ def test_rows_and_mail_are_submitted_once(submission):
     assert_submitted_once(submission)
 
 
-@pytest.mark.exhaustive
 def test_rows_and_mail_beyond_the_cache_are_submitted_once(uncached_submission):
     assert_submitted_once(uncached_submission)
 
