@@ -85,8 +85,8 @@ class CommandSite:
         return [*map(json.loads, self._run(*arguments, "--json", codes=codes))]
 
     def replicate(self, *, verify: bool = False) -> dict:
-        [result] = self._records("replicate", self.schema, *["--verify"] * verify, codes=(0, 1))  # 1 if deletions are held
-        return result
+        results = self._records("replicate", self.schema, *["--verify"] * verify, codes=(0, 1))  # 1 if deletions are held
+        return results[0] if results else {"rows_written": 0, "conflicts": 0}  # an unchanged table is not printed
 
     def tables(self) -> list[dict]:
         return self._records("tables")
@@ -174,8 +174,12 @@ def sites(spark, interface: str, name: str) -> Iterator[list]:
 @contextmanager
 def session_of(interface: str) -> Iterator[SparkSession]:
     if interface == "connect":
-        with running_server(Path.cwd(), SERVER_SETTINGS) as url, SparkSession.builder.remote(url).getOrCreate() as spark:
-            yield spark
+        with running_server(Path.cwd(), SERVER_SETTINGS) as url:
+            spark = SparkSession.builder.remote(url).getOrCreate()
+            try:
+                yield spark
+            finally:
+                spark.stop()  # at exit, the client would keep trying to reach the server
         return
     spark = open_session(lasting=True)
     if interface == "s3":
