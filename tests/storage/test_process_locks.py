@@ -129,6 +129,18 @@ def test_session_that_cannot_claim_needs_a_declaration(bucket, spark, monkeypatc
 
 
 @pytest.mark.exhaustive
+def test_claim_that_cannot_be_deleted_refuses_the_commit_with_the_cause(bucket):
+    """Hadoop returns that failure instead of raising it. A full directory stands in for a policy that forbids deletions."""
+    tables, directory = bucket
+    (kept := claim(directory, "content")).unlink()
+    (kept / "file").mkdir(parents=True)
+    os.utime(kept, (0, 0))
+    with pytest.raises(RefusedError, match=r"lock cannot be written.*not empty"):
+        add_body(tables, "refused")
+    assert not has_body(tables, "refused") and [*directory.glob("[!.]*")] == [kept]
+
+
+@pytest.mark.exhaustive
 def test_catalog_lake_in_a_local_warehouse_takes_file_locks(spark):
     tables = Tables.create(spark, schema := "spark_catalog.locked_lake")
     try:
@@ -213,3 +225,21 @@ def test_maintenance_beside_rounds_on_s3_loses_no_commit(s3_server, s3_jars, tmp
     with ThreadPoolExecutor(2) as pool:
         assert [*pool.map(run, ["rounds", "maintenance"])] == ["", ""]
     assert not [each.key for each in bucket.objects.filter(Prefix="lake/_locks/") if "@" in each.key]
+
+
+def claim_twice_without_a_scheme():
+    spark = open_session()
+    assert spark.conf.get("spark.hadoop.fs.s3a.endpoint").startswith("http://127.0.0.1:")  # otherwise the connector uses AWS
+    for _ in range(2):
+        with claims.Claim(spark, "/lake/_locks", "content").held():
+            pass
+
+
+@pytest.mark.s3
+def test_claim_is_released_if_s3_is_the_default_file_system(s3_server, s3_jars, tmp_path):
+    bucket = s3_server.create_bucket("default")
+    settings = {**s3.spark_settings(s3_server.endpoint), "spark.hadoop.fs.defaultFS": "s3a://default"}
+    script = "from tests.storage.test_process_locks import claim_twice_without_a_scheme as run; run()"
+    done = python(script, cwd=tmp_path, **s3.session_environment(settings, s3_jars, tmp_path))
+    assert done.returncode == 0, done.stderr[-5000:]
+    assert not [each.key for each in bucket.objects.all() if "@" in each.key]

@@ -78,6 +78,7 @@ class HadoopApi:
         Raises:
             PermissionError: If the file system reports that it has kept the file. Other failures are the JVM's.
         """
+        path = file_system.makeQualified(path)  # S3A refuses a path without a scheme here
         for failure in self._apache.hadoop.io.wrappedio.WrappedIO.bulkDelete_delete(file_system, path.getParent(), [path]):
             raise PermissionError(failure.getValue())
 
