@@ -79,6 +79,7 @@ class CommandSite:
     def _run(self, *arguments: str, codes: tuple[int, ...] = (0,)) -> list[str]:
         done = python("from pfspark.__main__ import main; main()", *arguments, "--lake", self.lake)
         assert done.returncode in codes, done.stderr
+        assert done.stdout or not done.returncode, done.stderr  # a crash also exits with 1, but prints no record
         return done.stdout.splitlines()
 
     def _records(self, *arguments: str, codes: tuple[int, ...] = (0,)) -> list[dict]:
