@@ -7,10 +7,10 @@ import pytest
 from deltalake import write_deltalake
 
 from pfspark.sync.table.rows import encoding
-from tests.support.schemas import assert_equal_without_problems
+from tests.support.schemas import assert_equal_without_problems, settle
 from tests.support.table_sync import FEED
 from tests.support.thresholds import at_any_size
-from tests.tables.test_rebuilds import KEYED, numbered
+from tests.tables.test_rebuilds import KEYED, LIMIT, copy_all, letters, numbered, text_of
 from tests.tables.test_unfit_definitions import NIGHT, NOON, define, in_tokyo
 
 pytestmark = pytest.mark.data_loss
@@ -94,3 +94,26 @@ def test_large_first_copy_and_reseed_leave_out_an_oversized_row(hosts, low_limit
     for name in "keyed", "keyless":
         eu[name].sql("UPDATE $t SET v = 'short' WHERE id = 5")
     assert_equal_without_problems(eu, us)
+
+
+@pytest.mark.exhaustive
+def test_rejected_rival_overwrite_names_the_version_with_a_row_that_was_left_out(hosts, low_limit, caplog):
+    """EU's overwrite has replaced `q` on purpose, but has never seen the large row of the same commit."""
+    eu, us = hosts
+    names = "complete", "partial"
+    for name in names:
+        eu[name].create(letters("ab"))
+    copy_all(eu, us)
+    us["complete"].sql(f"INSERT INTO $t {letters('q')}")
+    us["partial"].sql(f"INSERT INTO $t {letters('q')} UNION ALL SELECT {LARGE}")
+    version = us["partial"].version
+    us.replicate(), eu.replicate()
+    for site, other, text in (eu, us, "cdefghi"), (us, eu, "xy"):
+        for name in names:
+            site[name].sql(f"INSERT OVERWRITE $t {letters(text)}")
+        with eu.sites.unreachable(other.host):
+            site.replicate(**LIMIT)
+    settle(eu, us, **LIMIT), us.decide(complete="reject", partial="reject"), settle(us, eu, **LIMIT)
+    assert [[text_of(site[name]) for name in names] for site in hosts] == [["cdefghi"] * 2] * 2
+    [warning] = [each for each in caplog.messages if "does not bring back" in each]
+    assert "partial" in warning and f"VERSION AS OF {version}" in warning

@@ -30,7 +30,7 @@ from pfspark.sync.table.delta.writes import Writes
 from pfspark.sync.table.life import Action, Loss
 from pfspark.sync.table.life.observation import Observation
 from pfspark.sync.table.planning.plan import Plan
-from pfspark.sync.table.planning.unsent_commits import find_unsent_commits
+from pfspark.sync.table.planning.unsent_commits import find_unsent_commits, partly_sent_version
 from pfspark.sync.table.rows import columns
 from pfspark.sync.table.rows.key_filter import ALL_KEYS
 from pfspark.sync.table.rows.sizing import lazy
@@ -59,6 +59,8 @@ def after_pass(plan: Plan, decisions: Decisions) -> list[tuple[int, int]]:
             _warn(table, overwrite.first_version - 1, "its history no longer tells them")
         return []
     overwrites = {each.commit.version for each in unsent.commits if table.is_overwritten_by(each)}
+    if overwrites and (version := partly_sent_version(observed, table)) is not None:
+        _warn(table, version, "they cannot be told from those that another site's overwrite has replaced")
     earlier = (each for each in unsent.commits if each.commit.version < max(overwrites, default=0))
     edits = (each for each in earlier if each.commit.version not in overwrites and not _precedes_reseed(each, observed))
     return unsent._replace(commits=[*edits]).spans

@@ -53,6 +53,17 @@ def find_unsent_commits(observed: Observation, table: TableView) -> UnsentCommit
     return UnsentCommits(table, [each for each in changing if each.commit.version not in intact_writes])
 
 
+def partly_sent_version(observed: Observation, table: TableView) -> int | None:
+    """Return the last version of the table that a reseed has seen, if its pass may have left edits unsent, such as a large row.
+
+    The commits up to it do not count as unsent, because repeating them would also bring back what the reseed has replaced.
+    """
+    state = observed.state or observed.former_state
+    own = (each.manifest for each in observed.listing.all_sets if state and each.manifest.writer == state.folder.writer)
+    fully_sent = {each.number // NUMBERS_PER_COMMIT for each in own if each.has_all_edits}
+    return next((each for each in _seen_by_reseed(observed, table) if each not in fully_sent), None)
+
+
 def _last_sent_version(observed: Observation, table: TableView, writes: Sequence[LoggedCommit]) -> int | None:
     """Return the latest version of the table up to which the folder has all its edits, or None if none is known.
 
