@@ -108,6 +108,7 @@ def test_limit_needs_a_short_history_at_every_site_and_can_be_ended(hosts, paste
     with pytest.raises(RefusedError, match="takes at least 10d"):
         eu.replicate(erase_within="9d")
     eu.replicate(erase_within="30d", keys={"t": "id"})
+    us.replicate()  # a site that has never replicated a table gives up its replica when it excludes it
     us.replicate(exclude="t"), eu.replicate(), us.replicate(exclude="t")
     assert "overdue" in us.failed_check() and not eu.problems
     context = us.lake._context
@@ -121,6 +122,22 @@ def test_limit_needs_a_short_history_at_every_site_and_can_be_ended(hosts, paste
     eu["t"].sql("DELETE FROM $t WHERE id = 3"), eu.replicate()
     with day(100):
         assert eu.replicate() == {} and not eu.problems and not any(each.get("rewritten_by") for each in manifests(eu))
+
+
+@pytest.mark.exhaustive
+def test_rows_of_a_table_that_leaves_before_its_first_sweep_are_watched_until_they_are_erased(hosts):
+    """US has pulled the rows before its first call excludes the table."""
+    eu, us = hosts
+    eu["t"].create(PEOPLE), eu.replicate(keys={"t": "id"})
+    us.replicate(exclude="t"), eu.replicate(), us.replicate(exclude="t")
+    assert in_bodies(lake_of(us), {"name-003"}) and not us.failed_check()
+    for number in 12, 61:
+        with day(number):
+            us.replicate(exclude="t"), eu.replicate(), us.replicate(exclude="t")
+            assert ("pfspark maintain" in us.failed_check()) == (number == 61)
+    with day(62):
+        us.lake.maintain()
+    assert not in_bodies(lake_of(us), {"name-003"})
 
 
 @pytest.mark.exhaustive

@@ -36,7 +36,7 @@ from pfspark.sync.replicate.member import GROUP, THREADS, Member, Outcome, Share
 from pfspark.sync.replicate.missing_keys import warn_about_missing_keys
 from pfspark.sync.replicate.request import SchemaRequest
 from pfspark.sync.replicate.results import table_result
-from pfspark.sync.replicate.schema_sweep import sweep_after_call
+from pfspark.sync.replicate.schema_sweep import sweep_after_call, with_unswept_folders
 from pfspark.sync.table.checks.cross_check import CrossCheck
 from pfspark.sync.table.checks.next_pass import NotVerifiableError
 from pfspark.sync.table.checks.verification_log import record_verifications
@@ -67,6 +67,7 @@ def make_call(request: SchemaRequest, recorder: HealthRecorder, renew: Renew, re
         permissions = stored_limits.find_permissions(request, shared, predecessors, folders, listed or ())
         request = replace(request, permissions=permissions)
         catch_up = CatchUp(shared, folders, may_wait=options.wait)
+        first_folders = folders
         request, folders = obey_files(request, shared, folders, listed, catch_up, result)
         if not options.verify:  # the limits must hold even if the call is killed
             recorder.update(limits=permissions.limits)
@@ -106,6 +107,7 @@ def make_call(request: SchemaRequest, recorder: HealthRecorder, renew: Renew, re
             restores=catch_up.restores(covers_schema=not request.choices.tables),
         )  # fmt: skip
         sweeps, has_swept = sweep_after_call(request, shared, folders, recorder.health.sweeps)
+        sweeps = with_unswept_folders(sweeps, site.name, first_folders, folders)
         _give_sign_of_life(request, recorder, call, result, sweeps, catch_up.awaited, listed or ())
         result.add_sweeps(sweeps, has_edits=has_swept)
     result.by_table = dict(sorted(result.by_table.items()))

@@ -132,8 +132,13 @@ def with_folders(
     earlier = {**({last.folder: min([last.at, *last.awaited.values()])} if last.folder else {}), **last.superseded}
     if gone := [since for each, since in earlier.items() if each not in (folder, *superseded)]:
         table = with_removal(store, table, min(gone), table.at)
-    known = None if folder is None or folder.startswith("@") else folder  # "@" marks the temporary ID of a pending folder
+    known = lasting_id(folder) if folder else None
     return table.model_copy(update={"folder": known, "superseded": {each: earlier.get(each, last.at) for each in superseded}})
+
+
+def lasting_id(folder: str) -> str | None:
+    """Return a folder's ID, or None if that is the temporary one of a pending folder."""
+    return None if folder.startswith("@") else folder
 
 
 def without_future_dates(table: SweptTable, limit: timedelta | None, now: datetime) -> SweptTable:

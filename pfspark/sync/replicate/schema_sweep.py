@@ -7,9 +7,10 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 
 from pfspark.errors import PfsparkError
-from pfspark.query.syncs.sweeps import Sweeps
+from pfspark.query.syncs.sweeps import Sweeps, SweptTable
 from pfspark.query.syncs.sync_health import Health
 from pfspark.sync.control.health import sync_id
+from pfspark.sync.replicate import erasure
 from pfspark.sync.replicate.member import Shared
 from pfspark.sync.replicate.request import SchemaRequest
 from pfspark.sync.replicate.sweep import Sweeper, SweptFolder
@@ -25,6 +26,22 @@ def sweep_after_call(request: SchemaRequest, shared: Shared, folders: SchemaFold
     """Sweep a schema if that is due. Return what to remember, and whether any edit was submitted."""
     schema = _Schema(request, shared)
     return Sweeper(request.site, schema, shared.renew).run(schema.swept(folders), last)
+
+
+def with_unswept_folders(sweeps: Sweeps, store: str, before: SchemaFolders, after: SchemaFolders) -> Sweeps:
+    """Add the folders that no sweep has seen, so that the erasure of their rows is checked even if they leave the store first.
+
+    `before` and `after` are the folders around a call's edits of the replica lists. A folder that the `store` has created is only
+    added when it leaves, because its ID is pending in the call that creates it, and an idle call must not commit.
+    """
+    if not (sweeps.limit_s and sweeps.at):
+        return sweeps
+    tables, staying = dict(sweeps.by_table), {name for name, each in after.by_table.items() if each.folder}
+    for name, each in before.by_table.items():
+        table = tables.get(name, SweptTable(at=sweeps.at))
+        if each.folder and not table.folder and (each.creator != store or name not in staying):
+            tables[name] = table.model_copy(update={"folder": erasure.lasting_id(each.folder.id)})
+    return sweeps.model_copy(update={"by_table": tables})
 
 
 @dataclass(frozen=True)
