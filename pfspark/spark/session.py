@@ -266,6 +266,9 @@ def _settings(temp_dir: Path, jars: list[Path], *, small: bool, lasting: bool, m
         # Otherwise every column expression calls the JVM several times to record its call site, which is 75% of a round.
         "spark.python.sql.dataFrameDebugging.enabled": "false",
         "spark.sql.dataFrameQueryContext.enabled": "false",  # the JVM's own record of it, which only shows Py4J's frames
+        # Spark measures heartbeats by the system clock. After a suspension or a step of that clock, it would drop the only
+        # executor, which is this JVM, and exit ten minutes later.
+        "spark.storage.blockManagerHeartbeatTimeoutMs": "36500d",
         "spark.ui.enabled": "false",
         # Spark sorts its records of past work whenever it drops the oldest, even without a UI.
         "spark.sql.ui.retainedExecutions": "200",

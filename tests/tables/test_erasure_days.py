@@ -14,19 +14,19 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.fake_time import MEND_SLEEP, needs_faketime, under_clock
 from tests.support.lake_contents import in_any_file
 from tests.support.processes import ROOT, environment
 
 EARLIER_RELEASE, DAY_S, ROWS = "08adb6a3", 86_400, 40_000
-FAKETIME = next(Path("/usr/lib").glob("*/faketime/libfaketimeMT.so.1"), None)
+NO_EXPIRY = "--conf spark.storage.blockManagerHeartbeatTimeoutMs=36500d pyspark-shell"
+"""Without it, the JVM of the earlier release exits ten minutes after a step of the clock."""
 HOSTS = ("eu", "us", "ap")
 ERASED = {"name-000003", "name-030004", "name-000005", "added-at-ap", "dropped-7"}
 KEPT = {"name-000006", "name-039999", "overwritten", "kept-at-ap", "other-7"}
 WORKER = """
-import json, os, select, sys, time, traceback
+import json, os, sys, traceback
 from datetime import timedelta
-
-time.sleep = lambda seconds: select.select([], [], [], seconds)  # libfaketime rejects the call that Python uses
 
 from pfspark import Lake
 from pfspark.spark.session import open_session
@@ -55,13 +55,12 @@ class Process:
     """A Python process with Spark, which runs one release under the test's clock."""
 
     def __init__(self, source: Path, root: Path) -> None:
-        clock = {"FAKETIME_TIMESTAMP_FILE": str(root / "clock"), "FAKETIME_CACHE_DURATION": "1", "NO_FAKE_STAT": "1"}
-        clock |= {"LD_PRELOAD": str(FAKETIME), "FAKETIME_DONT_FAKE_MONOTONIC": "1", "FAKETIME_FORCE_MONOTONIC_FIX": "0"}
+        clock = under_clock(root / "clock") | ({} if source == ROOT else {"PYSPARK_SUBMIT_ARGS": NO_EXPIRY})
         read, write = os.pipe()
         self.answers = os.fdopen(read)
         self.process = subprocess.Popen(
-            [sys.executable, "-P", "-c", WORKER, str(write)], stdin=subprocess.PIPE, text=True, pass_fds=[write], cwd=root,
-            env=environment(PYTHONPATH=str(source), PFSPARK_MEMORY="2g", **clock),
+            [sys.executable, "-P", "-c", MEND_SLEEP + WORKER, str(write)], stdin=subprocess.PIPE, text=True, pass_fds=[write],
+            cwd=root, env=environment(PYTHONPATH=str(source), PFSPARK_MEMORY="2g", **clock),
         )  # fmt: skip
         os.close(write)
 
@@ -136,7 +135,7 @@ def set_up(story: Story) -> None:
 
 
 @pytest.mark.exhaustive
-@pytest.mark.skipif(FAKETIME is None, reason="needs the Debian package faketime")
+@needs_faketime
 def test_no_file_of_any_lake_has_an_erased_value_after_thirty_days(tmp_path):
     """US is away for the first week, and then excludes the tables. EU is killed in its first rewrite."""
     (tmp_path / "earlier").mkdir()
