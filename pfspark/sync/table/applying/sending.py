@@ -100,9 +100,13 @@ def _overwrite(plan: Plan, versions: int) -> Overwrite | None:
     if observed.rebuild is None or observed.rebuild.is_load or plan.starts_generation or not versions:
         return None
     own = {each.writer: each.number for each in plan.writer.change_sets}
-    redefines = observed.rebuild.unsent is not None and observed.rebuild.unsent.redefines
+    unsent, last = observed.rebuild.unsent, max(plan.writer.change_sets, key=lambda each: each.number, default=None)
     return Overwrite(
-        micros=observed.rebuild.micros, number=plan.writer.number, seen={**observed.cursors, **own}, redefines=redefines
+        micros=observed.rebuild.micros,
+        number=plan.writer.number,
+        seen={**observed.cursors, **own},
+        redefines=bool(unsent and unsent.redefines),
+        follows_omissions=bool(unsent and unsent.follows_edits and last and not last.has_all_edits),
     )
 
 

@@ -47,12 +47,14 @@ class Overwrite(BaseModel, frozen=True):
         number: The number of the change set that has sent it. Compaction can merge that into one with a higher number.
         seen: The number up to which the table had the versions of each writer.
         redefines: Whether it has also defined the table again. Earlier releases do not say so.
+        follows_omissions: Whether it may have removed edits that an earlier change set had left out. Nor do they say this.
     """
 
     micros: int
     number: int
     seen: dict[str, int]
     redefines: bool = False
+    follows_omissions: bool = False
 
 
 class SharedVersion(BaseModel, frozen=True):

@@ -60,8 +60,9 @@ def partly_sent_version(observed: Observation, table: TableView) -> int | None:
     """
     state = observed.state or observed.former_state
     own = (each.manifest for each in observed.listing.all_sets if state and each.manifest.writer == state.folder.writer)
-    fully_sent = {each.number // NUMBERS_PER_COMMIT for each in own if each.has_all_edits}
-    return next((each for each in _seen_by_reseed(observed, table) if each not in fully_sent), None)
+    # The reseed has deleted the change sets that it had seen, so only the table's own overwrite can still tell.
+    has_omissions = any(each.overwrite and each.overwrite.follows_omissions for each in own)
+    return next(_seen_by_reseed(observed, table), None) if has_omissions else None
 
 
 def _last_sent_version(observed: Observation, table: TableView, writes: Sequence[LoggedCommit]) -> int | None:
