@@ -18,6 +18,7 @@ from pfspark.storage.backup import backup_files, backup_rows
 from pfspark.storage.delta import table_creation
 from pfspark.storage.delta.delta_log import Log
 from pfspark.storage.tables import Tables
+from tests.support.file_sync import assert_private_tables, mode
 from tests.support.lakes import (
     DAY,
     SimulatedCrash,
@@ -46,10 +47,6 @@ def rows_at(spark, path):
 
 def files(root):
     return {path: path.stat().st_ino for path in root.glob("*/**/*") if path.is_file() and path.name != "_synced"}
-
-
-def mode(path):
-    return path.stat().st_mode & 0o7777
 
 
 @pytest.fixture
@@ -197,7 +194,7 @@ def test_backup_by_spark_is_incremental_and_survives_an_interruption(source, spa
     spark.sql(f"CREATE SCHEMA {schema} LOCATION '{tmp_path}/catalog'")
     (tmp_path / "lake").chmod(0o750)
     source.backup(schema, verify=False)
-    assert {*map(mode, (tmp_path / "catalog").iterdir())} == {0o700}
+    assert_private_tables(tmp_path / "catalog")
     previous = history_rows(copy_of_backup("first"))
     assert previous == history_rows(source)
     source.round(NOW)

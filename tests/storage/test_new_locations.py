@@ -14,7 +14,7 @@ from pfspark import Lake
 from pfspark.errors import RefusedError
 from pfspark.storage.delta import table_creation
 from tests.support import units
-from tests.support.file_sync import acl, mode, umask
+from tests.support.file_sync import acl, assert_private_tables, mode, umask
 from tests.support.lakes import failed_checks
 from tests.support.processes import environment
 from tests.support.syncs import lake_with_stores
@@ -105,7 +105,8 @@ def test_lake_in_a_local_catalog_is_private(spark, tmp_path):
     with Lake.create(existing, spark) as lake:
         table_creation.add_tables(lake._context.tables, ["imap_mapping"])
         assert not failed_checks(lake)
-    assert mode(tmp_path) == 0o755 and {mode(each) for each in tmp_path.iterdir()} == {0o700}
+    assert mode(tmp_path) == 0o755
+    assert_private_tables(tmp_path)
     for schema in (new, existing):
         spark.sql(f"DROP SCHEMA {schema} CASCADE")
 

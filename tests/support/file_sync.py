@@ -25,6 +25,13 @@ def mode(path: Path) -> int:
     return path.stat().st_mode & 0o7777
 
 
+def assert_private_tables(schema: Path) -> None:
+    """Check the directory of a lake in a catalog: only the owner enters its tables, and other users cannot take its locks."""
+    locks = {*schema.glob("_*.lock")}
+    assert {mode(each) for each in {*schema.iterdir()} - locks} == {0o700}
+    assert {(each.stat().st_size, mode(each) & 0o007) for each in locks} == {(0, 0)}
+
+
 @contextmanager
 def umask(mask: int) -> Iterator[None]:
     former = os.umask(mask)

@@ -28,10 +28,10 @@ LOCK_HELD_ERRNOS = (errno.EWOULDBLOCK, errno.EAGAIN, errno.EACCES)
 """Error codes for a lock that another process holds. Any other code means that locks are unsupported."""
 
 
-def open_lock_file(path: Path) -> BinaryIO:
-    """Open a lock file, creating it if necessary. Raise `LakeError` if that fails."""
+def open_lock_file(path: Path, mode: int = 0o664) -> BinaryIO:
+    """Open a lock file, creating it with that `mode` if necessary. Raise `LakeError` if that fails."""
     try:
-        return cast(BinaryIO, open(os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o664), "r+b"))
+        return cast(BinaryIO, open(os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, mode), "r+b"))
     except OSError as error:
         if error.errno == errno.ENOENT:
             raise NoLakeError(
@@ -64,7 +64,8 @@ def unlock(file: BinaryIO) -> None:
 @contextmanager
 def append_lock(lake_dir: Path, name: str = APPEND_LOCK) -> Iterator[None]:
     """Wait for the lock that serializes writes, by default to the `USER_TABLES`, and hold it for the duration of the block."""
-    with open_lock_file(lake_dir / name) as file:
+    # Whoever can read the file can lock it, and the directory of a catalog's schema may admit all users.
+    with open_lock_file(lake_dir / name, 0o660) as file:
         if not try_lock(file, lake_dir):
             ask_maintenance_to_pause(lake_dir)
             with reporting_long_wait(f"another process that is writing to {lake_dir}"):
