@@ -202,7 +202,7 @@ def test_play_into_a_lake(run: Callable[..., str], tmp_path: Path) -> None:
     assert [line["type"] for line in resumed if line["kind"] == "message"] == ["0x8", "0x80000004"]
     run("play", str(file), "--lake", where, code=1, stderr="A lake already exists")
     args = ("export", str(tmp_path / "out"), "--store", "PFS1", "--folder", "/Sales", "--lake", where)
-    run(*args, stderr="Not exported: PFS1:1 (it has no body)")  # scenario items have sizes but no bodies
+    run(*args, code=1, stderr="Not exported: PFS1:1 (it has no body)")  # scenario items have sizes but no bodies
     assert (tmp_path / "out").read_bytes() == b""
 
 

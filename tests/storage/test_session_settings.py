@@ -118,9 +118,9 @@ def test_options_override_the_session(idle_lake_path, spark):
         tables.writer.save("edits", tables.reader.read_raw("edits").limit(0), "overwrite", {})
     assert tables.reader.count("edits") == 0
 
-    scratch = spill.keep(spark.range(3)).frame
-    for file in scratch.inputFiles():
+    scratch = spill.keep(spark.range(3))  # its files last as long as this object
+    for file in scratch.frame.inputFiles():
         Path(urlparse(file).path).unlink()
     with configured(spark, IGNORE_MISSING), pytest.raises(SPARK_ERRORS, match="FILE_NOT_EXIST"):
-        scratch.collect()
+        scratch.frame.collect()
     assert not child_session(spark, IGNORE_MISSING | TRANSACTION).conf.getAll.keys() & (IGNORE_MISSING | TRANSACTION).keys()

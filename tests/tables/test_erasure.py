@@ -310,7 +310,7 @@ def test_rebuild_is_sent_in_full_if_another_site_has_pruned_the_rows_that_it_inh
 @pytest.mark.data_loss
 @pytest.mark.parametrize("key", [pytest.param("id", marks=pytest.mark.exhaustive), False])
 def test_rejoined_site_does_not_bring_an_erased_row_back(hosts, key):
-    """Nothing tells US whether its users have written a row with a key, so that is listed as a conflict."""
+    """The history of US's table shows that its users have not written the row, so it does not return as a conflict either."""
     eu, us = hosts
     start_erasing(eu, us, key=key)
     eu["t"].sql("DELETE FROM $t WHERE id = 3"), eu.replicate()
@@ -322,7 +322,7 @@ def test_rejoined_site_does_not_bring_an_erased_row_back(hosts, key):
         for _ in range(5):
             us.replicate(), eu.replicate()
         assert eu["t"].rows() == us["t"].rows() and len(eu["t"].rows()) == 39
-        assert eu["t"].conflicts() == ([(3, "name-003", "us", False)] if key else [])
+        assert eu["t"].conflicts() == [] and rows_in_batches(eu) == 39
 
 
 @pytest.mark.integration
