@@ -12,6 +12,7 @@ from tests.support.table_sync import FEED
 from tests.support.thresholds import at_any_size
 from tests.tables.test_rebuilds import KEYED, LIMIT, copy_all, letters, numbered, text_of
 from tests.tables.test_unfit_definitions import NIGHT, NOON, define, in_tokyo
+from tests.tables.test_verdicts_and_rivals import send_rival_overwrites
 
 pytestmark = pytest.mark.data_loss
 
@@ -108,11 +109,7 @@ def test_rejected_rival_overwrite_names_the_version_with_a_row_that_was_left_out
     us["partial"].sql(f"INSERT INTO $t {letters('q')} UNION ALL SELECT {LARGE}")
     version = us["partial"].version
     us.replicate(), eu.replicate()
-    for site, other, text in (eu, us, "cdefghi"), (us, eu, "xy"):
-        for name in names:
-            site[name].sql(f"INSERT OVERWRITE $t {letters(text)}")
-        with eu.sites.unreachable(other.host):
-            site.replicate(**LIMIT)
+    send_rival_overwrites(eu, us, names)
     settle(eu, us, **LIMIT), us.decide(complete="reject", partial="reject"), settle(us, eu, **LIMIT)
     assert [[text_of(site[name]) for name in names] for site in hosts] == [["cdefghi"] * 2] * 2
     [warning] = [each for each in caplog.messages if "does not bring back" in each]

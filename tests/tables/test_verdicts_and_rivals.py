@@ -142,6 +142,15 @@ def test_refill_does_not_make_a_table_a_copy(hosts):
     assert [text_of(site[name]) for site in hosts for name in ("early", "late")] == ["esu"] * 4
 
 
+def send_rival_overwrites(eu, us, names):
+    """Let each site overwrite some tables and send them while the other is unreachable, US last."""
+    for site, other, text in (eu, us, "cdefghi"), (us, eu, "xy"):
+        for name in names:
+            site[name].sql(f"INSERT OVERWRITE $t {letters(text)}")
+        with eu.sites.unreachable(other.host):
+            site.replicate(**LIMIT)
+
+
 def test_rejection_of_the_later_of_two_sent_overwrites_leaves_the_earlier(hosts):
     """EU's overwrite has also removed `q`, which US had added to `edited`. It has never seen `z`, which therefore returns."""
     eu, us = hosts
@@ -151,11 +160,7 @@ def test_rejection_of_the_later_of_two_sent_overwrites_leaves_the_earlier(hosts)
     copy_all(eu, us)
     us["edited"].sql(f"INSERT INTO $t {letters('q')}"), us.replicate(), eu.replicate()
     us["edited"].sql(f"INSERT INTO $t {letters('z')}")
-    for site, other, text in (eu, us, "cdefghi"), (us, eu, "xy"):
-        for name in names:
-            site[name].sql(f"INSERT OVERWRITE $t {letters(text)}")
-        with eu.sites.unreachable(other.host):
-            site.replicate(**LIMIT)
+    send_rival_overwrites(eu, us, names)
     settle(eu, us, **LIMIT), us.decide(t="reject", edited="reject"), settle(us, eu, **LIMIT)
     assert [[text_of(site[name]) for name in names] for site in hosts] == [["cdefghi", "cdefghiz"]] * 2
     assert [(site.problems, site.failed_check()) for site in hosts] == [({}, "")] * 2

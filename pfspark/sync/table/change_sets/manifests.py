@@ -47,7 +47,8 @@ class Overwrite(BaseModel, frozen=True):
         number: The number of the change set that has sent it. Compaction can merge that into one with a higher number.
         seen: The number up to which the table had the versions of each writer.
         redefines: Whether it has also defined the table again. Earlier releases do not say so.
-        follows_omissions: Whether it may have removed edits that an earlier change set had left out. Nor do they say this.
+        follows_omissions: Whether it may have removed edits that an earlier change set had left out. Earlier releases do
+            not say so.
     """
 
     micros: int
