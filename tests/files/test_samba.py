@@ -105,6 +105,7 @@ def test_both_edits_survive_and_both_users_keep_their_access(home, open_as, serv
 
     for name in ("plan.txt", "private.txt"):
         save("first", f"A/{name}", f"draft of {name}")
+    assert replicate() == []  # a file that is private from the start would be so at B too
     (home / "A/private.txt").chmod(0o600)
     os.setxattr(home / "A/plan.txt", "system.posix_acl_access", acl(samba.USERS["second"], 0o6))
     before = {name: access(home / "A" / name) for name in ("plan.txt", "private.txt")}

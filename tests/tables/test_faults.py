@@ -176,7 +176,7 @@ def test_rebuilt_lake_reports_rows_that_return_to_a_table_which_was_only_paired(
             b.lake.run(flush=True), a.lake.run(flush=True)
             if b.lake.folders().where(f"path = '{FOLDER}'").count() and b.batches():
                 break
-        assert b.sync() == {"pushed": 1, "known": 9, "unkept": 1} and "users may have deleted some here: id '4'" in b.notices[0]
+        assert b.merge() == {"pushed": 1, "known": 9, "unkept": 1} and "users may have deleted some here: id '4'" in b.notices[0]
 
 
 @pytest.mark.parametrize("loss", only("restore", among=["restore", "rejoin", "restore with the table"]))

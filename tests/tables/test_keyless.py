@@ -106,7 +106,7 @@ def test_limit_counts_by_how_much_the_table_shrinks(logs):
     a.sql(f"INSERT OVERWRITE $t {rows('A')}")
     assert a.send(max_delete=1) == {"known": 1, "unkept": 4}
     a.sql(f"INSERT INTO $t {rows('z')}")
-    assert a.send(max_delete=1) == {"pulled": 1, "known": 1, "unkept": 4}
+    assert a.send(max_delete=1) == {"known": 1, "unkept": 4} and "with the other changes of the overwrite" in a.notices[0]
     listed, names = held(a.lake, "A")
     assert len(names) == 4 and Syncs(a.lake).reject(listed) == 4
     assert a.send(max_delete=1)["pushed"] == 4 and b.sync() == {"pushed": 1, "known": 5} and values(a, b) == "AAABCz"
@@ -180,5 +180,6 @@ def test_what_the_own_write_has_altered_is_never_sent(copies, monkeypatch):
     a.send(key=False)
     assert b.sync() == {"pushed": 1, "unkept": 1} and "cannot store a partition value" in b.notices[0]
     monkeypatch.setattr(constraints, "unfit_partition", lambda *_: None)
-    assert "pulled" not in b.send(full=True) and "stored with other values" in b.notices[-1]
-    assert (a.sync(), a.rows(), b.rows()) == ({"known": 2}, [("", "a"), ("EU", "b")], [("EU", "b"), (None, "a")])
+    assert "pulled" not in b.send(full=True) and any("stored with other values" in each for each in b.notices)
+    assert a.sync() == {"known": 2, "unkept": 1} and "it differs from the table of site B" in a.notices[0]
+    assert (a.rows(), b.rows()) == ([("", "a"), ("EU", "b")], [("EU", "b"), (None, "a")])

@@ -137,7 +137,7 @@ def test_batches_of_a_base_are_freed_once_it_has_ended(copies, decoded, end, low
     a, b = first_copy(copies, "id")
     lake, listed = a.lake, "SELECT key FROM table_records WHERE pair LIKE '%/base'"
     bodies = [key for (key,) in lake.sql(listed).collect()]
-    assert bodies and lake.sql("SELECT * FROM table_records WHERE state LIKE '%\"writer_beside_base\"%'").count() == 3
+    assert bodies and lake.sql("SELECT * FROM table_records WHERE get_json_object(state, '$.base') IS NOT NULL").count() == 3
     if end == "compaction":
         low_thresholds(MAX_WIDE_READS=100)
         for value in "first", "second":

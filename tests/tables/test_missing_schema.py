@@ -4,6 +4,7 @@ from contextlib import contextmanager
 
 import pytest
 
+from pfspark.storage import new_locations
 from pfspark.sync.control.health import PendingHealth
 from pfspark.sync.table.change_sets import manifests
 from tests.support.schemas import assert_equal_without_problems
@@ -26,7 +27,9 @@ def assert_is_not_created(site):
 
 
 def fail_first_calls(site, monkeypatch):
+    """The directory appears only with its first table, as in an object store."""
     with monkeypatch.context() as patch:
+        patch.setattr(new_locations, "create_directory", lambda *_: None)
         patch.setattr(manifests.Manifest, "model_validate_json", lambda _: manifests.Manifest.model_validate({}))
         for _ in range(2):
             assert site.replicate() == {} and "Upgrade pfspark" in site.problems["orders"] and not site.path.exists()

@@ -1,7 +1,7 @@
 """Tell a schema that may only be unmounted from one that is still to be created.
 
-A directory appears with its first table. If that cannot be written, the lake has a health for the table, although the schema has
-never existed. The schema's own health then says so, until a call finds the schema.
+In an object store, a directory appears with its first table. If that cannot be written, the lake has a health for the table,
+although the schema has never existed. The schema's own health then says so, until a call finds the schema.
 """
 
 from __future__ import annotations
