@@ -59,6 +59,7 @@ _QUOTES_NO_VALUE = re.compile(
     r"[\w.]+: (?:Max recursion depth reached|Recursion level in Arrow\w+ struct exceeded|\[PYTHON_VERSION_MISMATCH\])"
 )
 """The exceptions of a Python worker whose messages are about its environment, its limits or types."""
+_NO_WORKER = re.compile(r'Cannot run program "[^"]*/python[\d.]*"')
 _CAUSES = re.compile(rf"{_DISK_FULL.pattern}|Permission denied|Read-only file system|File too large")
 _PROCESS_FAILURE = re.compile(
     rf"{_DISK_FULL.pattern}|{_JVM_EXITED}|OutOfMemoryError|Too many open files|ExecutorLostFailure|stopped SparkContext|"
@@ -195,6 +196,8 @@ def fixed_cause(error: BaseException) -> str | None:
     text = error_text(error)
     if connector := _missing_connector(text):
         return f"Spark lacks the connector {connector}; `pfspark docs deployment` shows how to add it"
+    if _NO_WORKER.search(text):  # its "Permission denied" would seem to be about the table
+        return "Spark cannot start its Python workers; check that Spark's account can run their Python"
     return match[0] if (match := _CAUSES.search(text)) else None
 
 

@@ -1,4 +1,4 @@
-"""Classification of Spark's read errors, on imitated messages."""
+"""Classification of the errors of Spark, mostly on imitated messages."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from pyspark.errors import PySparkException, PythonException
 
 from pfspark.cli.exit_codes import translate
 from pfspark.replication.hosts.peers import Peer, unreachable
-from pfspark.storage.failures import as_damage_error, is_process_failure, read_error, short_cause, write_error
+from pfspark.storage.failures import SPARK_ERRORS, as_damage_error, is_process_failure, read_error, short_cause, write_error
 from pfspark.storage.rounds.cursors import PeerRecord
 from pfspark.sync.control.health import message_of
 from pfspark.sync.table.delta.write_errors import storable_cause
@@ -131,3 +131,12 @@ def test_value_in_the_exception_of_a_worker_is_logged_but_not_stored(stored, cap
 def test_exit_of_the_jvm_is_reported_with_its_probable_cause_and_remedy(error):
     cause = storable_cause(error)
     assert cause.startswith("The JVM exited") and "out of memory" in cause and "PFSPARK_MEMORY" in cause
+
+
+@pytest.mark.exhaustive
+def test_python_that_spark_cannot_run_is_named_as_the_cause(spark, tmp_path, monkeypatch):
+    (python := tmp_path / "python3").touch()
+    monkeypatch.setattr(spark.sparkContext, "pythonExec", str(python))
+    with pytest.raises(SPARK_ERRORS, match="Permission denied") as failure:
+        spark.range(1).mapInArrow(lambda batches: batches, "id bigint").collect()
+    assert storable_cause(failure.value).startswith("Spark cannot start its Python workers")
