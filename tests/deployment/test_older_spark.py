@@ -17,7 +17,10 @@ from pfspark.sim.scenario import read
 from tests.support import table_story
 from tests.support.processes import ROOT, SHORT_LIVED
 
-pytestmark = pytest.mark.older_spark
+OLDER_JAVA = next((each for release in (17, 21) for each in Path("/usr/lib/jvm").glob(f"*-{release}-*/bin/java")), None)
+"""These versions of Spark do not start on Java 25."""
+
+pytestmark = [pytest.mark.older_spark, pytest.mark.skipif(OLDER_JAVA is None, reason="needs Java 17 or 21 in /usr/lib/jvm")]
 
 SCENARIO = "hole_and_backfill.toml"
 """Its rounds run the reused plans on different rows."""
@@ -57,7 +60,7 @@ def test_catalog_lake_replicates_in_a_supplied_session(version: str, spark, tmp_
     """Like a cluster, the environment has Spark and Delta in the same version, and no delta-rs."""
     python = tmp_path / "venv" / "bin" / "python"
     env = {name: value for name, value in os.environ.items() if not re.match("PFSPARK|PYSPARK|PYTHON|SPARK", name)}
-    env |= {"PYSPARK_PYTHON": str(python), "SPARK_LOCAL_IP": "127.0.0.1"}
+    env |= {"PYSPARK_PYTHON": str(python), "SPARK_LOCAL_IP": "127.0.0.1", "JAVA_HOME": str(OLDER_JAVA.parents[1])}
     for command in (
         [sys.executable, "-m", "venv", python.parents[1]],
         [python, "-m", "pip", "install", "-q", "--no-compile", ROOT, f"pyspark=={version}", f"delta-spark=={version}"],

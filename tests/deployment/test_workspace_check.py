@@ -22,7 +22,8 @@ import runpy
 seen = runpy.run_path({NOTEBOOK!r})
 assert not any(map(seen["spark"].catalog.databaseExists, (seen["schema"], seen["published"])))
 print(seen["report"].to_json(orient="records"))
-seen["spark"].stop()
+if "calls" not in globals():  # otherwise tests.support.compute has started the session, and still needs it
+    seen["spark"].stop()
 """
 
 

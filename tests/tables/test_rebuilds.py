@@ -6,7 +6,6 @@ import shutil
 
 import pytest
 
-from pfspark.sync.table.applying import writing
 from pfspark.sync.table.life import reseeding
 from tests.support.schemas import schemas, settle
 from tests.support.syncs import Killed
@@ -319,11 +318,10 @@ def test_killed_replacement_still_gets_its_definition(copies, point, monkeypatch
     a.create(numbered(0, 2), {"delta.appendOnly": "true"}).send(key="id"), b.sync()
     a.sql("ALTER TABLE $t ADD CONSTRAINT known CHECK (id >= 0)", "INSERT INTO $t VALUES (2, 'new')")
     a.send(reseed=True)
-    module, function = point.split(".")
     with monkeypatch.context() as patch, pytest.raises(Killed):
-        patch.setattr(getattr(writing, module), function, lambda *_, **__: kill())
+        patch.setattr(f"pfspark.sync.table.delta.{point}", lambda *_, **__: kill())
         b.sync()
-    if is_written := function == "apply_layout":
+    if is_written := point.endswith("apply_layout"):
         b.sql("ALTER TABLE $t ADD COLUMN extra INT")
     b.send(), a.sql("INSERT INTO $t (id, v) VALUES (3, 'later')"), a.send(), b.sync()
     assert a.rows() == b.rows() and len(b.rows()[0]) == 2 + is_written and not b.notices

@@ -37,6 +37,8 @@ for statement in sys.argv[1:]:
 def root():
     with temporary_home() as root:
         units.install(root)
+        can_run = subprocess.run([*units.as_account(UNIT), "test", "-x", sys.executable]).returncode == 0
+        assert can_run, f"Other accounts cannot run {sys.executable}. Create the environment from a Python that they can."
         with (root / "passwd").open("a") as accounts:
             accounts.write(f"engineer:x:{ENGINEER}:{ENGINEER}::/tmp:/bin/false\n")
         yield root
@@ -70,6 +72,7 @@ def test_service_and_staff_write_to_each_others_tables(root, spark):
     with schemas(spark, (root / units.LAKE).parent, "lake", "paris") as (redmond, paris):
         redmond.sites.stop(redmond.host)
         subprocess.run(["chown", "-R", f"{units.ACCOUNT}:{units.ACCOUNT}", root / units.LAKE], check=True)
+        shutil.chown(paris.sites.path("paris"), group=units.ACCOUNT), paris.sites.path("paris").chmod(0o750)
         command = [*units.launcher(UNIT, root), sys.executable, "-B", "-c", PFSPARK, *arguments]
         service = subprocess.Popen(command, env=environment(PFSPARK_LAKE=str(root / units.LAKE)), start_new_session=True)
 
