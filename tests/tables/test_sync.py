@@ -115,7 +115,8 @@ def test_net_effect_of_each_statement_arrives(pair, has_feed, caplog):
         b.sync(direction="push")
         assert (b.values(), b.version) == (a.values(), version + bool(sent)), statement
     assert sum("has no change feed" in each for each in caplog.messages) == (not has_feed)
-    assert any(re.fullmatch(r"Deleted 8 rows\. .*RESTORE TABLE .* TO VERSION AS OF \d`\.", each) for each in caplog.messages)
+    advice = (re.fullmatch(r"Deleted (\d) rows?\. .*RESTORE TABLE .* TO VERSION AS OF \d`\.", each) for each in caplog.messages)
+    assert [each[1] for each in advice if each] == ["1", "3"]  # an overwrite that leaves rows is routine
 
 
 @pytest.mark.exhaustive

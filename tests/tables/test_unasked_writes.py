@@ -117,7 +117,9 @@ def test_each_way_out_of_a_held_first_pass(hosts, mend, capsys):
     assert {name: us[name].values() for name in names} == merged | {"rejected": at_us}
     assert eu["approved"].conflicts() == [(1, "us", "us", False), (2, "us", "us", False)]
     assert not (us.held() or us.problems or eu.problems) and "rejected" not in us.failed_check()
-    assert us.replicate(tables="rejected") == {} and us.held().keys() == {"rejected"}
+    assert us.replicate(tables="rejected") == {} and "it waits for the rows of site eu" in us.problems["rejected"]
+    settle(eu, us, tables="rejected")  # US has given up its replica, and must get it again
+    assert us.held().keys() == {"rejected"} and us["rejected"].values() == at_us
 
 
 @pytest.mark.exhaustive
