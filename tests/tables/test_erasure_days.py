@@ -18,7 +18,7 @@ from tests.support.fake_time import MEND_SLEEP, needs_faketime, under_clock
 from tests.support.lake_contents import in_any_file
 from tests.support.processes import ROOT, environment
 
-EARLIER_RELEASE, DAY_S, ROWS = "08adb6a3", 86_400, 40_000
+EARLIER_RELEASE, DAY_S, ROWS = "89cfa5dc", 86_400, 40_000
 NO_EXPIRY = "--conf spark.storage.blockManagerHeartbeatTimeoutMs=36500d pyspark-shell"
 """Without it, the JVM of the earlier release exits ten minutes after a step of the clock."""
 HOSTS = ("eu", "us", "ap")
@@ -48,6 +48,12 @@ def post_instead(store, *arguments, original=rewriting.post_instead):
     original(store, *arguments)
 
 rewriting.post_instead = post_instead
+"""
+NEVER_PRUNE = """
+from pfspark.sync.table.change_sets import pruning
+from pfspark.sync.replicate.folder_sweep import FolderSweep
+
+pruning.Span.is_kept_by = FolderSweep.is_late = lambda *_: False
 """
 
 
@@ -137,12 +143,16 @@ def set_up(story: Story) -> None:
 @pytest.mark.exhaustive
 @needs_faketime
 def test_no_file_of_any_lake_has_an_erased_value_after_thirty_days(tmp_path):
-    """US is away for the first week, and then excludes the tables. EU is killed in its first rewrite."""
+    """US is away for the first week, and then excludes the tables. EU is killed in its first rewrite.
+
+    AP rewrites nothing, so another site must erase its row.
+    """
     (tmp_path / "earlier").mkdir()
     archive = subprocess.run(["git", "archive", EARLIER_RELEASE, "pfspark", "conf"], cwd=ROOT, capture_output=True, check=True)
     subprocess.run(["tar", "-x"], input=archive.stdout, cwd=tmp_path / "earlier", check=True)
     with ExitStack() as stack:
-        set_up(story := Story(tmp_path, stack))
+        (story := Story(tmp_path, stack)).earlier.run(f"exec({NEVER_PRUNE!r}, {{}})")
+        set_up(story)
         assert story.earlier.run("sys.modules['pfspark'].__file__").startswith(str(tmp_path))
         story.sql("eu", "DELETE FROM $people# WHERE id IN (3, -1)")
         story.sql("eu", "UPDATE $people# SET v = 'overwritten' WHERE id = 5")
