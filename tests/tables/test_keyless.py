@@ -180,6 +180,7 @@ def test_what_the_own_write_has_altered_is_never_sent(copies, monkeypatch):
     a.send(key=False)
     assert b.sync() == {"pushed": 1, "unkept": 1} and "cannot store a partition value" in b.notices[0]
     monkeypatch.setattr(constraints, "unfit_partition", lambda *_: None)
-    assert "pulled" not in b.send(full=True) and any("stored with other values" in each for each in b.notices)
+    assert "pulled" not in b.send(full=True) and "stored with other values" in b.notices[-2]
+    assert "it differs from the table of site A" in b.notices[-1]
     assert a.sync() == {"known": 2, "unkept": 1} and "it differs from the table of site B" in a.notices[0]
     assert (a.rows(), b.rows()) == ([("", "a"), ("EU", "b")], [("EU", "b"), (None, "a")])
