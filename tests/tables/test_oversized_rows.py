@@ -114,3 +114,23 @@ def test_rejected_rival_overwrite_names_the_version_with_a_row_that_was_left_out
     assert [[text_of(site[name]) for name in names] for site in hosts] == [["cdefghi"] * 2] * 2
     [warning] = [each for each in caplog.messages if "does not bring back" in each]
     assert "partial" in warning and f"VERSION AS OF {version}" in warning
+
+
+@pytest.mark.exhaustive
+def test_rejected_held_overwrite_names_the_version_with_a_row_that_was_left_out(hosts, low_limit, caplog):
+    """The overwrite was never sent, so no manifest tells what it has followed."""
+    eu, us = hosts
+    names = "complete", "partial"
+    for name in names:
+        eu[name].create(letters("abcdefgh"))
+    copy_all(eu, us)
+    us["complete"].sql(f"INSERT INTO $t {letters('q')}")
+    us["partial"].sql(f"INSERT INTO $t {letters('q')} UNION ALL SELECT {LARGE}")
+    version = us["partial"].version
+    us.replicate(), eu.replicate(), eu.replicate(tables=[*names], reseed=True)
+    for name in names:
+        us[name].sql(f"INSERT OVERWRITE $t {letters('x')}")
+    us.replicate(**LIMIT), us.decide(complete="reject", partial="reject"), settle(us, eu, **LIMIT)
+    assert [[text_of(site[name]) for name in names] for site in hosts] == [["abcdefghq"] * 2] * 2
+    [warning] = [each for each in caplog.messages if "does not bring back" in each]
+    assert "partial" in warning and f"VERSION AS OF {version}" in warning

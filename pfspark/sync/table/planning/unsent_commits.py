@@ -6,6 +6,7 @@ from collections.abc import Iterator, Sequence
 from itertools import groupby, takewhile
 from typing import NamedTuple
 
+from pfspark.rules.row_decisions import Wait
 from pfspark.sync.table.delta.history import Commit, LoggedCommit, Match
 from pfspark.sync.table.delta.view import TableView
 from pfspark.sync.table.life.observation import SEARCHED_COMMITS, Observation
@@ -58,10 +59,14 @@ def partly_sent_version(observed: Observation, table: TableView) -> int | None:
 
     The commits up to it do not count as unsent, because repeating them would also bring back what the reseed has replaced.
     """
-    state = observed.state or observed.former_state
-    own = (each.manifest for each in observed.listing.all_sets if state and each.manifest.writer == state.folder.writer)
-    # The reseed has deleted the change sets that it had seen, so only the table's own overwrite can still tell.
+    if (state := observed.state or observed.former_state) is None:
+        return None
+    # The reseed has deleted the change sets that it had seen. The table's own overwrite can still tell if it was sent, and
+    # otherwise the state can.
+    own = (each.manifest for each in observed.listing.all_sets if each.manifest.writer == state.folder.writer)
     has_omissions = any(each.overwrite and each.overwrite.follows_omissions for each in own)
+    unsent = state.table.unsent_rebuild
+    has_omissions |= unsent.follows_edits if unsent else bool(state.tally.waiting.get(Wait.SEND))
     return next(_seen_by_reseed(observed, table), None) if has_omissions else None
 
 
