@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import AbstractContextManager
 from datetime import datetime, timedelta
-from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
+from typing import TYPE_CHECKING, Any, Literal, NamedTuple, Protocol
 
 import pyarrow as pa
 from pyspark.sql import DataFrame
@@ -126,11 +126,13 @@ class SchemaFolders(NamedTuple):
         by_table: The folder of each table by the table's name in lower case. Of several, all sites choose the oldest.
         limits: The text that each store in service has passed to `Site.set_limits`, once for each folder of that path.
         exists: Whether any folder has that path.
+        erase_within: The limit of the erasure that is set on those folders, as in `Folder`.
     """
 
     by_table: dict[str, TableFolder]
     limits: dict[str, list[str]]
     exists: bool
+    erase_within: timedelta | Literal[False] | None
 
 
 class Site(AnyStore, Protocol):

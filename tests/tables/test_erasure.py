@@ -12,7 +12,7 @@ import pytest
 from pfspark.errors import RefusedError
 from pfspark.lake.syncs import Syncs
 from pfspark.model.constants import ROW_BATCH
-from pfspark.query.syncs import table_overview
+from pfspark.query.syncs import sync_health, table_overview
 from pfspark.rules.change_sets import VERSION_COUNT
 from pfspark.sync.replicate import schema_sync  # noqa: F401 - only loaded modules get the clock
 from pfspark.sync.table.applying import compaction
@@ -48,6 +48,11 @@ def rows_in_batches(site):
     """Return the number of versions in the store's batches that are not deletion marks."""
     stored = bodies(lake_of(site))
     return sum(len(rows["hash"].drop_null()) for each in live_bodies(site) if (rows := rows_of(stored[each])).num_rows)
+
+
+def overdue_tables(site):
+    [schema] = [each for each in sync_health.read(site.lake._context.tables.recent_snapshot(), store=site.host) if each.call]
+    return {*schema.sweeps.overdue}
 
 
 def start_erasing(first, *others, key="id", query=PEOPLE):
@@ -138,6 +143,59 @@ def test_rows_of_a_table_that_leaves_before_its_first_sweep_are_watched_until_th
     with day(62):
         us.lake.maintain()
     assert not in_bodies(lake_of(us), {"name-003"})
+
+
+@pytest.mark.exhaustive
+def test_creator_watches_the_rows_of_a_table_that_another_site_removes_before_the_first_sweep(hosts):
+    """The folder is gone when EU's next call reads the lake. `again` has a new one by the time of the sweep."""
+    eu, us = hosts
+    for name in "again", "stays", "t":
+        eu[name].create(PEOPLE)
+    eu.replicate(), us.replicate()
+    eu.declare(exclude=["again", "t"]), us.declare(exclude=["again", "t"])
+    us.replicate(), eu.replicate()
+    eu.declare(exclude=["t"]), us.declare(exclude=["t"])
+    eu.replicate(), us.replicate(), eu.replicate()
+    for number in 12, 61:
+        with day(number):
+            eu.replicate(), us.replicate(), eu.replicate()
+    assert overdue_tables(eu) == {"again", "t"} and "pfspark maintain" in eu.failed_check()
+
+
+@pytest.mark.exhaustive
+def test_rows_are_watched_although_the_call_that_gives_up_their_replica_is_killed(hosts, monkeypatch):
+    eu, us = hosts
+    eu["t"].create(PEOPLE), eu["u"].create(PEOPLE), eu.replicate()
+    with monkeypatch.context() as patch, pytest.raises(Killed):
+        patch.setattr("pfspark.sync.replicate.call.find_members", lambda *_: kill())
+        us.replicate(exclude="t")
+    for number in 0, 12, 61:
+        with day(number):
+            us.replicate(exclude="t"), eu.replicate(), us.replicate(exclude="t")
+    assert overdue_tables(us) == {"t"} and not overdue_tables(eu)
+
+
+@pytest.mark.exhaustive
+def test_limit_holds_for_the_rows_of_a_schema_s_last_table(hosts):
+    eu, us = hosts
+    start_erasing(eu, us)
+    eu.declare(exclude=["t"]), us.declare(exclude=["t"])
+    for number in 0, 12, 31:
+        with day(number):
+            eu.replicate(), us.replicate(), eu.replicate()
+            assert [overdue_tables(each) for each in hosts] == [{"t"} if number == 31 else set()] * 2
+    assert "over 30d ago" in eu.failed_check()
+
+
+@pytest.mark.exhaustive
+def test_limit_counts_from_before_the_sweep_of_the_call_that_removes_a_new_table(hosts):
+    eu, us = hosts
+    eu["stays"].create(PEOPLE), eu["t"].create(PEOPLE), eu.replicate(), us.replicate()
+    eu.declare(exclude=["t"]), us.declare(exclude=["t"])
+    for number in 12, 24, 61:
+        with day(number):
+            eu.replicate(), us.replicate(), eu.replicate()
+    assert overdue_tables(eu) == {"t"}
 
 
 @pytest.mark.exhaustive

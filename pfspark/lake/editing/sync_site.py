@@ -23,7 +23,7 @@ from pfspark.query.folders.related_folders import RelatedFolders
 from pfspark.query.folders.store_view import StoreView, replica_entries
 from pfspark.query.lookup import Lookup
 from pfspark.sync.store import SchemaFolders, Site, TableFolder
-from pfspark.sync.table.change_sets.listing import open_folders
+from pfspark.sync.table.change_sets.listing import open_folders, shortest_erasure_limit
 
 
 def open_site(context: LakeContext, org: str | None, store: str | None, folder: str) -> Site:
@@ -80,12 +80,12 @@ class _LakeSite(LakeAccess):
             )
             for name, (first, *later) in chosen.items()
         }
-        roots = [folder.of_replicate for each, folder in view.folders.items() if view.path(each) == self.root_path]
+        roots = {each: folder.of_replicate for each, folder in view.folders.items() if view.path(each) == self.root_path}
         limits = {
-            store: sorted(each[name] for each in roots if name in each)
+            store: sorted(each[name] for each in roots.values() if name in each)
             for store, name in ((store, _limits_property(store)) for store in folder_refs.stores_of(lookup, self.org))
         }
-        return SchemaFolders(tables, limits, exists=bool(roots))
+        return SchemaFolders(tables, limits, exists=bool(roots), erase_within=shortest_erasure_limit(view, roots))
 
     def limits_of_other_folders(self) -> dict[str, str]:
         with self._context.pinned():

@@ -32,7 +32,7 @@ class SweptTable(BaseModel, frozen=True):
         listing: A digest of the change sets that it has left, and `deleted` one of the batches that were gone by then.
         awaited: The change sets that it could not rewrite, or has left to their keeper. Each has the earliest time at which its
             values can have been superseded.
-        folder: The ID of the folder, unless that was pending, or is gone.
+        folder: The ID of the folder, unless that is gone. If it is a temporary one, the next sweep replaces it.
         superseded: The other folders that the table has had, by ID. Each has the same time as an awaited change set.
         is_abandoned: Whether the folder has rows, although no site replicates the table.
         failure: Why a later sweep has failed.

@@ -28,7 +28,7 @@ from pfspark.sync.control.options import Reports
 from pfspark.sync.replicate import claims, discovery, stored_limits
 from pfspark.sync.replicate.call_result import CallResult
 from pfspark.sync.replicate.catch_up import UNKNOWN_TABLES, CatchUp
-from pfspark.sync.replicate.declarations import obey_files
+from pfspark.sync.replicate.declarations import obey_files, require_agreement
 from pfspark.sync.replicate.disguised_tables import delta_ids, is_guarded, with_ids
 from pfspark.sync.replicate.exclusions import after_limited_call, after_whole_call
 from pfspark.sync.replicate.matching import find_members
@@ -36,7 +36,7 @@ from pfspark.sync.replicate.member import GROUP, THREADS, Member, Outcome, Share
 from pfspark.sync.replicate.missing_keys import warn_about_missing_keys
 from pfspark.sync.replicate.request import SchemaRequest
 from pfspark.sync.replicate.results import table_result
-from pfspark.sync.replicate.schema_sweep import sweep_after_call, with_unswept_folders
+from pfspark.sync.replicate.schema_sweep import note_folders, sweep_after_call
 from pfspark.sync.table.checks.cross_check import CrossCheck
 from pfspark.sync.table.checks.next_pass import NotVerifiableError
 from pfspark.sync.table.checks.verification_log import record_verifications
@@ -67,10 +67,10 @@ def make_call(request: SchemaRequest, recorder: HealthRecorder, renew: Renew, re
         permissions = stored_limits.find_permissions(request, shared, predecessors, folders, listed or ())
         request = replace(request, permissions=permissions)
         catch_up = CatchUp(shared, folders, may_wait=options.wait)
-        first_folders = folders
+        require_agreement(request, shared, listed or ())
+        if not options.verify:  # both must hold even if the call is killed
+            recorder.update(limits=permissions.limits, sweeps=note_folders(request, shared, folders, recorder.health.sweeps))
         request, folders = obey_files(request, shared, folders, listed, catch_up, result)
-        if not options.verify:  # the limits must hold even if the call is killed
-            recorder.update(limits=permissions.limits)
         names = {name.lower() for name in (*(listed or ()), *folders.by_table) if request.schema.can_have(name)}
         result.omissions = _describe_omissions(request, names)
         members = find_members(request, listed, folders, shared, catch_up, pool, result)
@@ -106,8 +106,7 @@ def make_call(request: SchemaRequest, recorder: HealthRecorder, renew: Renew, re
             at=datetime.now(UTC), round=last_round, left_out=left_out, local=local, unlisted=unlisted, noted=sorted(result.notes),
             restores=catch_up.restores(covers_schema=not request.choices.tables),
         )  # fmt: skip
-        sweeps, has_swept = sweep_after_call(request, shared, folders, recorder.health.sweeps)
-        sweeps = with_unswept_folders(sweeps, site.name, first_folders, folders)
+        sweeps, has_swept = sweep_after_call(request, shared, folders, members, recorder.health.sweeps)
         _give_sign_of_life(request, recorder, call, result, sweeps, catch_up.awaited, listed or ())
         result.add_sweeps(sweeps, has_edits=has_swept)
     result.by_table = dict(sorted(result.by_table.items()))

@@ -20,6 +20,12 @@ from pfspark.sync.replicate.site_files import SiteFiles
 from pfspark.sync.store import SchemaFolders
 
 
+def require_agreement(request: SchemaRequest, shared: Shared, listed: Collection[str]) -> None:
+    """Raise RefusedError if the call names another key than the file, or that seems to declare the schema under another name."""
+    _require_own_declaration(request, shared, listed)
+    _require_declared_keys(request)
+
+
 def obey_files(
     request: SchemaRequest, shared: Shared, folders: SchemaFolders, listed: Collection[str] | None, catch_up: CatchUp,
     result: CallResult,
@@ -28,12 +34,7 @@ def obey_files(
 
     Return the request, which no longer selects the tables that this site may not have, and the folders as they are now. `listed`
     has the names in the schema, or is None if that does not exist. A dry run and a verification change nothing.
-
-    Raises:
-        RefusedError: If the call names another key than the file, or the file seems to declare the schema under another name.
     """
-    _require_own_declaration(request, shared, listed or ())
-    _require_declared_keys(request)
     files, may_edit = replica_lists.read_files(request, folders), not (request.options.verify or request.options.dry_run)
     if may_edit:
         has_published = replica_lists.publish_declaration(request, folders, catch_up)

@@ -129,16 +129,16 @@ def with_folders(
     Any other folder that the table had at the `last` sweep has since been deleted with its batches, which counts as a removal.
     """
     # For each folder of the last sweep, the earliest time at which its values can have been superseded.
-    earlier = {**({last.folder: min([last.at, *last.awaited.values()])} if last.folder else {}), **last.superseded}
+    own = folder if folder and last.folder and is_pending(last.folder) else last.folder
+    earlier = {**({own: min([last.at, *last.awaited.values()])} if own else {}), **last.superseded}
     if gone := [since for each, since in earlier.items() if each not in (folder, *superseded)]:
         table = with_removal(store, table, min(gone), table.at)
-    known = lasting_id(folder) if folder else None
-    return table.model_copy(update={"folder": known, "superseded": {each: earlier.get(each, last.at) for each in superseded}})
+    return table.model_copy(update={"folder": folder, "superseded": {each: earlier.get(each, last.at) for each in superseded}})
 
 
-def lasting_id(folder: str) -> str | None:
-    """Return a folder's ID, or None if that is the temporary one of a pending folder."""
-    return None if folder.startswith("@") else folder
+def is_pending(folder: str) -> bool:
+    """Return whether a folder's ID is the temporary one that it has until a round creates it."""
+    return folder.startswith("@")
 
 
 def without_future_dates(table: SweptTable, limit: timedelta | None, now: datetime) -> SweptTable:

@@ -3,15 +3,15 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
+from datetime import UTC, datetime
 
 from pfspark.errors import PfsparkError
-from pfspark.query.syncs.sweeps import Sweeps, SweptTable
+from pfspark.query.syncs.sweeps import Sweeps
 from pfspark.query.syncs.sync_health import Health
 from pfspark.sync.control.health import sync_id
-from pfspark.sync.replicate import erasure
-from pfspark.sync.replicate.member import Shared
+from pfspark.sync.replicate.member import Member, Shared
 from pfspark.sync.replicate.request import SchemaRequest
 from pfspark.sync.replicate.sweep import Sweeper, SweptFolder
 from pfspark.sync.store import SchemaFolders, TableFolder
@@ -22,26 +22,22 @@ from pfspark.sync.table.table_sync import reporting_failures
 logger = logging.getLogger(__name__)
 
 
-def sweep_after_call(request: SchemaRequest, shared: Shared, folders: SchemaFolders, last: Sweeps | None) -> tuple[Sweeps, bool]:
-    """Sweep a schema if that is due. Return what to remember, and whether any edit was submitted."""
+def note_folders(request: SchemaRequest, shared: Shared, folders: SchemaFolders, last: Sweeps | None) -> Sweeps:
+    """Return what to remember before a call edits the replica lists, so that the erasure of a table that leaves is checked."""
     schema = _Schema(request, shared)
-    return Sweeper(request.site, schema, shared.renew).run(schema.swept(folders), last)
+    return schema.sweeper(folders).note(schema.swept(folders), last, datetime.now(UTC))
 
 
-def with_unswept_folders(sweeps: Sweeps, store: str, before: SchemaFolders, after: SchemaFolders) -> Sweeps:
-    """Add the folders that no sweep has seen, so that the erasure of their rows is checked even if they leave the store first.
+def sweep_after_call(
+    request: SchemaRequest, shared: Shared, folders: SchemaFolders, members: Sequence[Member], last: Sweeps | None
+) -> tuple[Sweeps, bool]:
+    """Sweep a schema if that is due. Return what to remember, and whether any edit was submitted.
 
-    `before` and `after` are the folders around a call's edits of the replica lists. A folder that the `store` has created is only
-    added when it leaves, because its ID is pending in the call that creates it, and an idle call must not commit.
+    The `members` include the tables that have got their replica since the `folders` were read.
     """
-    if not (sweeps.limit_s and sweeps.at):
-        return sweeps
-    tables, staying = dict(sweeps.by_table), {name for name, each in after.by_table.items() if each.folder}
-    for name, each in before.by_table.items():
-        table = tables.get(name, SweptTable(at=sweeps.at))
-        if each.folder and not table.folder and (each.creator != store or name not in staying):
-            tables[name] = table.model_copy(update={"folder": erasure.lasting_id(each.folder.id)})
-    return sweeps.model_copy(update={"by_table": tables})
+    schema = _Schema(request, shared)
+    of_members = {each.name: SweptFolder(each.request.store, each.folder, (), is_left_out=False) for each in members}
+    return schema.sweeper(folders).run(of_members | schema.swept(folders), last)
 
 
 @dataclass(frozen=True)
@@ -50,6 +46,9 @@ class _Schema:
 
     request: SchemaRequest
     shared: Shared
+
+    def sweeper(self, folders: SchemaFolders) -> Sweeper:
+        return Sweeper(self.request.site, self, self.shared.renew, erase_within=folders.erase_within)
 
     def swept(self, folders: SchemaFolders) -> dict[str, SweptFolder]:
         """Return the folders of which the store has a replica."""

@@ -11,7 +11,7 @@ from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from functools import cache, partial
-from typing import NamedTuple, Protocol
+from typing import Literal, NamedTuple, Protocol
 
 from pfspark.errors import OtherWriterError, PfsparkError
 from pfspark.maintenance import evidence
@@ -68,32 +68,43 @@ class Sweeper:
     Attributes:
         renew: Extends the sync's lock.
         locked: The SQL name of a table whose lock the caller holds.
+        erase_within: The setting of the schema's folder, which still applies when its last table has left.
     """
 
     site: AnyStore
     sync: SweptSync
     renew: Renew
     locked: str | None = None
+    erase_within: timedelta | Literal[False] | None = None
+
+    def note(self, folders: Mapping[str, SweptFolder], last: Sweeps | None, now: datetime) -> Sweeps:
+        """Return the `last` status with the present limit and `folders`. This reads nothing."""
+        declared, limit = self._limits(folders)
+        limit_s = int(limit.total_seconds()) if limit else None
+        if last is None or last.limit_s != limit_s:  # start a new schedule
+            tables = last.by_table if last and last.limit_s and limit else {}
+            is_urgent = limit and (declared or last)  # a limit that a user has set or changed takes effect at once
+            last = Sweeps(due_at=now if is_urgent else now + erasure.interval(limit), at=now, limit_s=limit_s, by_table=tables)
+        return _as_known(last, folders, limit, now)
 
     def run(self, folders: Mapping[str, SweptFolder], last: Sweeps | None) -> tuple[Sweeps, bool]:
         """Sweep if that is due, and check the erasure. Return what to remember, and whether any edit was submitted.
 
         `folders` are those at the start of the call. A call that is not due reads nothing, unless a limit is set or exceeded.
         """
-        now, settings = datetime.now(UTC), [each.folder.erase_within for each in folders.values()]
-        declared = min((each for each in settings if each), default=None)
-        limit = declared or (None if False in settings else erasure.DEFAULT_LIMIT)
-        limit_s, interval = int(limit.total_seconds()) if limit else None, erasure.interval(limit)
-        if last is None or last.limit_s != limit_s:  # start a new schedule
-            tables = last.by_table if last and last.limit_s and limit else {}
-            is_urgent = limit and (declared or last)  # a limit that a user has set or changed takes effect at once
-            last = Sweeps(due_at=now if is_urgent else now + interval, at=now, limit_s=limit_s, by_table=tables)
-        last = _as_known(last, folders, limit, now)
+        now, (declared, limit) = datetime.now(UTC), self._limits(folders)
+        last, interval = self.note(folders, last, now), erasure.interval(limit)
         # A sweep that is due too far ahead was scheduled by a wrong clock. One on a rolled-back lake would reuse change numbers.
         is_due = not now < last.due_at <= now + interval or _has_lost_folder(last, folders)
         is_due = is_due and not self.site.runner.is_rolled_back(self.site.org)
         sweeps, has_edits = self._sweep(last, limit, now) if is_due else (last, False)
         return self._check(sweeps, folders, declared, now, is_swept=is_due) if limit else sweeps, has_edits
+
+    def _limits(self, folders: Mapping[str, SweptFolder]) -> tuple[timedelta | None, timedelta | None]:
+        """Return the limit that a user has declared, and the one that applies. The latter is None if erasure is turned off."""
+        settings = [each.folder.erase_within for each in folders.values()] or [self.erase_within]
+        declared = min((each for each in settings if each), default=None)
+        return declared, declared or (None if False in settings else erasure.DEFAULT_LIMIT)
 
     def _sweep(self, last: Sweeps, limit: timedelta | None, now: datetime) -> tuple[Sweeps, bool]:
         """Sweep each folder, and return the new status and whether any edit was submitted. A failure affects only its table."""
@@ -203,15 +214,19 @@ def _unswept(last: Sweeps, limit: timedelta | None, now: datetime) -> SweptTable
 
 
 def _as_known(last: Sweeps, folders: Mapping[str, SweptFolder], limit: timedelta | None, now: datetime) -> Sweeps:
-    """Return the `last` status without future dates, and with the tables' present superseded folders added.
+    """Return the `last` status without future dates, and with the tables' present and superseded folders added.
 
     These are noted on every call, because they may be deleted before the next sweep sees them.
     """
     tables = {name: erasure.without_future_dates(each, limit, now) for name, each in last.by_table.items()}
-    for name, each in folders.items():
-        if each.superseded and limit:
-            table = tables.get(name) or _unswept(last, limit, now)
-            tables[name] = table.model_copy(update={"superseded": dict.fromkeys(each.superseded, table.at) | table.superseded})
+    for name, table in tables.items():
+        # A temporary ID stands for any present folder, so it must not be taken for one that replaces it.
+        if name not in folders and table.folder and erasure.is_pending(table.folder):
+            tables[name] = table.model_copy(update={"folder": None, "superseded": {table.folder: table.at} | table.superseded})
+    for name, each in folders.items() if limit else ():
+        table = tables.get(name) or _unswept(last, limit, now)
+        superseded = dict.fromkeys(each.superseded, table.at) | table.superseded
+        tables[name] = table.model_copy(update={"folder": table.folder or each.folder.id, "superseded": superseded})
     return last.model_copy(update={"by_table": tables})
 
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import re
 from collections import defaultdict
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import timedelta
 from functools import reduce
@@ -353,12 +353,19 @@ def open_folders(lookup: Lookup, org: str, view: StoreView, paths: Mapping[str, 
 def _erase_within(view: StoreView, folder: str) -> timedelta | Literal[False] | None:
     """Return a folder's `Folder.erase_within`: the shortest time that is set on it or on its parent.
 
-    Sites that start at the same time each create a parent, so all folders with the parent's path count. The stored values are
-    seconds or `none`. Without any time, the result is False if some value is `none`, and otherwise None for the default.
+    Sites that start at the same time each create a parent, so all folders with the parent's path count.
     """
     parent_path = view.path(view.folders[folder].parent)
     limited = (each for each, one in view.folders.items() if ERASE_WITHIN in one.properties)
-    values = [view.folders[each].properties[ERASE_WITHIN] for each in limited if each == folder or view.path(each) == parent_path]
+    return shortest_erasure_limit(view, [each for each in limited if each == folder or view.path(each) == parent_path])
+
+
+def shortest_erasure_limit(view: StoreView, folders: Collection[str]) -> timedelta | Literal[False] | None:
+    """Return the shortest `erase_within` of some folders. The stored values are seconds or `none`.
+
+    Without any time, the result is False if some value is `none`, and otherwise None for the default.
+    """
+    values = [view.folders[each].properties.get(ERASE_WITHIN, "") for each in folders]
     limits = [timedelta(seconds=int(each)) for each in values if re.fullmatch("[0-9]{1,10}", each)]
     return min(limits) if limits else False if "none" in values else None
 
