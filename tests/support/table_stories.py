@@ -63,6 +63,7 @@ class Story:
     released: set[Row] = field(default_factory=set)
     unapproved: set[Row] = field(default_factory=set)
     dropped: dict[str, set[Row]] = field(default_factory=lambda: defaultdict(set))
+    rebuilt_at: set[str] = field(default_factory=set)
     events: list[str] = field(default_factory=list)
     may_return: bool = False
     may_end: bool = False
@@ -101,6 +102,8 @@ class Story:
         if event == "drop":  # its rows are given up only if it is built again
             self.dropped[host] |= before
             return
+        if event.removesuffix(LOSS) in REBUILDS:
+            self.rebuilt_at.add(host)
         had = before | self.dropped.pop(host, set())
         self.given_up = (self.given_up - (after - had)) | (had - after)
         self.once_given_up |= self.given_up
@@ -145,6 +148,8 @@ class Story:
             self.last_verdict = "approve"
         if verdict == "approve" and self.rows[host] is None:
             self.may_end = True
+            if self.rebuilt_at - {host}:  # that table succeeds the dropped one, as it does if the drop comes first
+                self.unapproved -= {*self.elsewhere(host)}
         elif (verdict == "approve") != is_replacement:  # the rejection of a replacement sends this table instead
             self.released |= {*self.elsewhere(host), *FIRST_ROWS} - {*self.at(host)}
             self.unapproved -= {*self.at(host)}

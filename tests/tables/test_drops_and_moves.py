@@ -50,6 +50,19 @@ def test_former_table_neither_returns_nor_is_replaced_and_a_moved_one_keeps_its_
 
 
 @pytest.mark.exhaustive
+def test_unapproved_rebuild_that_succeeds_a_drop_takes_no_rows_from_a_third_site(spark, tmp_path):
+    with schemas(spark, tmp_path, "eu", "us", "asia") as (eu, us, asia):
+        eu["t"].create(ROWS, KEYED)
+        eu.replicate(), us.replicate(), asia.replicate()
+        eu.rebuild("t", "SELECT 7 AS id, 'new' AS v", KEYED), us.drop("t")
+        eu.replicate(max_delete=1), us.replicate()
+        assert eu.held() == {"t": ["the rebuilt table"]}
+        us.decide(t="approve"), settle(us, eu, asia, max_delete=1)
+        assert eu["t"].rows() == us["t"].rows() == [(7, "new")]
+        assert (asia.held(), len(asia["t"].rows())) == ({"t": ["the former table"]}, 3)
+
+
+@pytest.mark.exhaustive
 def test_site_that_has_missed_a_drop_keeps_the_former_table_until_it_decides(spark, tmp_path):
     """EU brings its dropped table back from a backup. That does not replicate, unlike the new table that follows it."""
     with schemas(spark, tmp_path, "eu", "us", "asia") as (eu, us, asia):
