@@ -167,7 +167,7 @@ def row_notices(decisions: Decisions, held: Held, observed: Observation) -> Iter
         others = " with the other changes of the overwrite" if direction is Wait.SEND and held.withholds_rows else ""
         yield Notice(
             f"{counted(rows, 'deletion')} held{others}, because {cause}",
-            f"{DELETION_EFFECTS[direction]}. {commands.decide()}",
+            f"{held.effects.get(direction, DELETION_EFFECTS[direction])}. {commands.decide()}",
             rows,
             Kind.HOLD,
         )

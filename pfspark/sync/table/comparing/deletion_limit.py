@@ -36,6 +36,8 @@ from pfspark.sync.table.state.parts import UnsentRebuild
 _INSEPARABLE = (
     "the rejected overwrite is too old to tell its rows from other edits. Approve it, or discard all of these with --refill"
 )
+_OVERTAKEN = "it still needs a decision, although other sites have since changed all the deleted rows"
+_OVERTAKEN_EFFECTS = "Approving sends only the rows that the overwrite has written, and rejecting discards those"
 
 
 class Limit(NamedTuple):
@@ -86,6 +88,7 @@ class Held:
         sends_approved: Whether an administrator has approved the deletions that the pass sends.
         withholds_rows: Whether an overwrite waits as a whole, although the options would let the pass send its rows.
         has_lost_rows: Whether deletions that may be damage remain unsent.
+        effects: What an approval and a rejection do, for each direction in which that is not the usual.
     """
 
     by_direction: Mapping[Wait, Hold] = field(default_factory=dict)
@@ -93,6 +96,7 @@ class Held:
     sends_approved: bool = False
     withholds_rows: bool = False
     has_lost_rows: bool = False
+    effects: Mapping[str, str] = field(default_factory=dict)
 
 
 def require_valid_keys(decisions: Decisions, observed: Observation) -> None:
@@ -169,17 +173,39 @@ def _limit_each_deletion(decisions: Decisions, limit: Limit, held: Held, directi
 
 def _limit_overwrite(decisions: Decisions, limit: Limit, overwrite: UnsentRebuild, holds: Holds) -> tuple[Decisions, Held] | None:
     """Apply the limit to an unsent overwrite, which is sent, undone or held as a whole. Return None if it needs no verdict."""
-    earlier = holds.current.get(Wait.SEND)
-    # The edits of other sites can bring all rows back. A rejection must still discard those that the overwrite has written.
-    has_all_rows_again = earlier is not None and not decisions.totals.deleted_rows
-    if earlier and has_all_rows_again and verdicts.on_overwrite(decisions.evaluator, overwrite, holds) is Command.REJECT:
-        if undone := _undo_overwrite(decisions.materialized(), overwrite, NO_KEYS):
-            return undone, Held()
-        entries = holds.listed.where(lambda column: column("direction") == str(Wait.SEND))
-        hold = Hold(earlier.count, _INSEPARABLE, _loss(decisions, limit, Wait.SEND, 0, earlier).before)
-        return _sending_nothing(decisions), _overwrite_held(hold, entries)
+    if (earlier := holds.current.get(Wait.SEND)) and not decisions.totals.deleted_rows:
+        return _limit_overtaken_overwrite(decisions, limit, overwrite, holds, earlier)
     excess = _find_excess(decisions, limit, Wait.SEND, holds, overwrite)
     return excess and _decide_overwrite(excess.decisions, overwrite, excess.reviewed, excess.hold, holds)
+
+
+def _limit_overtaken_overwrite(
+    decisions: Decisions, limit: Limit, overwrite: UnsentRebuild, holds: Holds, earlier: sync_health.Hold
+) -> tuple[Decisions, Held] | None:
+    """Decide about a held overwrite that has no deletions left. Return None if it is sent.
+
+    The edits of other sites can win over all of them. That is no approval of the rows that the overwrite has written.
+    """
+    entries = verdicts.entries_of_overwrite(decisions.evaluator, overwrite, holds)
+    verdict, cause = verdicts.on_all(decisions.evaluator, entries, holds), _OVERTAKEN
+    if verdict is Command.REJECT:
+        if undone := _undo_overwrite(decisions.materialized(), overwrite, NO_KEYS):
+            return undone, Held()
+        cause = _INSEPARABLE
+    else:
+        is_released = verdict is Command.APPROVE or entries.is_empty or limit.rows > earlier.limit
+        if is_released or not decisions.totals.sent_rows or _has_later_edits(decisions, overwrite):
+            return None
+    hold = Hold(earlier.count, cause, _loss(decisions, limit, Wait.SEND, 0, earlier).before)
+    return _sending_nothing(decisions), replace(_overwrite_held(hold, entries), effects={Wait.SEND: _OVERTAKEN_EFFECTS})
+
+
+def _has_later_edits(decisions: Decisions, overwrite: UnsentRebuild) -> bool:
+    """Return whether users may have filled the table since an overwrite. Only the commits of a sync have a `marker`."""
+    table, version = decisions.subject.table, overwrite.version
+    if table is None or version is None:
+        return True
+    return any(each.changes_rows and not each.marker for each in table.with_history_from(version).history.after(version))
 
 
 def _find_excess(
@@ -194,7 +220,8 @@ def _find_excess(
     loss = _loss(decisions, limit, direction, count, earlier)
     # Enough rows have come back to make the loss smaller than what was held, and no verdict (`holds.request`) is pending.
     is_filled_again = earlier is not None and loss.rows < earlier.count and not holds.request
-    stays_held = count and earlier and not is_filled_again
+    # The rows that other sites have brought back do not release an overwrite.
+    stays_held = count and earlier and not (is_filled_again and (overwrite is None or _has_later_edits(decisions, overwrite)))
     if not (limit.cause(direction, count, loss) or stays_held):  # the totals suffice, so no deletion is read
         return None
     decisions = decisions.materialized()
