@@ -21,7 +21,7 @@ from pfspark.sync.store import SchemaFolders
 
 
 def require_agreement(request: SchemaRequest, shared: Shared, listed: Collection[str]) -> None:
-    """Raise RefusedError if the call names another key than the file, or that seems to declare the schema under another name."""
+    """Raise RefusedError if the file declares another key than the call, or seems to declare the schema under another name."""
     _require_own_declaration(request, shared, listed)
     _require_declared_keys(request)
 
