@@ -163,6 +163,19 @@ def test_creator_watches_the_rows_of_a_table_that_another_site_removes_before_th
 
 
 @pytest.mark.exhaustive
+def test_creator_watches_the_rows_of_a_folder_that_another_site_replaces_between_two_calls(hosts):
+    eu, us = hosts
+    eu["stays"].create(PEOPLE), eu["t"].create(PEOPLE), eu.replicate(), us.replicate()
+    us.declare(exclude=["t"]), us.replicate()
+    us["t"].sql("DELETE FROM $t WHERE id = 3")
+    us.declare(exclude=[]), us.replicate()
+    for number in 0, 12, 61:
+        with day(number):
+            eu.replicate(), us.replicate(), eu.replicate()
+    assert overdue_tables(eu) == {"t"}
+
+
+@pytest.mark.exhaustive
 def test_rows_are_watched_although_the_call_that_gives_up_their_replica_is_killed(hosts, monkeypatch):
     eu, us = hosts
     eu["t"].create(PEOPLE), eu["u"].create(PEOPLE), eu.replicate()

@@ -7,7 +7,6 @@ from collections.abc import Collection, Mapping, Sequence
 from datetime import timedelta
 from functools import cache, partial
 
-from pfspark import cntext
 from pfspark.config.files.properties import encode_properties
 from pfspark.config.schema_specs import SchemaSpec, name_of_folder, specs_of, specs_text
 from pfspark.errors import UsageError
@@ -23,7 +22,7 @@ from pfspark.query.folders.related_folders import RelatedFolders
 from pfspark.query.folders.store_view import StoreView, replica_entries
 from pfspark.query.lookup import Lookup
 from pfspark.sync.store import SchemaFolders, Site, TableFolder
-from pfspark.sync.table.change_sets.listing import open_folders, shortest_erasure_limit
+from pfspark.sync.table.change_sets.listing import creator_of, open_folders, shortest_erasure_limit
 
 
 def open_site(context: LakeContext, org: str | None, store: str | None, folder: str) -> Site:
@@ -74,9 +73,9 @@ class _LakeSite(LakeAccess):
             name: TableFolder(
                 LakeStore(self._context, self.org, self.name, first, paths[first], root_names[first], is_rolled_back),
                 opened.get(first),
-                self._creator(first),
+                creator_of(first, self.name),
                 frozenset(view.folders[first].listed),
-                {each: self._creator(each) for each in later if len(view.descendants(each)) == 1},
+                {each: creator_of(each, self.name) for each in later if len(view.descendants(each)) == 1},
             )
             for name, (first, *later) in chosen.items()
         }
@@ -125,9 +124,6 @@ class _LakeSite(LakeAccess):
         )
         times = {row["object"]: row["made_at"] for row in lookup.records(created)}
         return sorted(folders, key=lambda each: (times.get(each, MAX_TIME), each))
-
-    def _creator(self, folder: str) -> str:
-        return self.name if folder.startswith("@") else cntext.split_label(folder.rpartition(":")[0])[0]
 
     def declare_schema(self, spec: SchemaSpec) -> None:
         entry = self._context.organization_entry(self.org)

@@ -26,7 +26,7 @@ from pfspark.sync.replicate.folder_sweep import Copy, FolderSweep, sweep_folder
 from pfspark.sync.replicate.member import GROUP
 from pfspark.sync.store import AnyStore, Store
 from pfspark.sync.table.change_sets import generations
-from pfspark.sync.table.change_sets.listing import Folder, Listing, Position, read_contents
+from pfspark.sync.table.change_sets.listing import Folder, Listing, Position, creator_of, read_contents
 from pfspark.sync.table.remedies import Commands, as_problem, completing_errors
 from pfspark.sync.table.state.records import pairs_needing_batches, read_all_records
 from pfspark.sync.table.table_sync import reporting_failures
@@ -220,8 +220,10 @@ def _as_known(last: Sweeps, folders: Mapping[str, SweptFolder], limit: timedelta
     """
     tables = {name: erasure.without_future_dates(each, limit, now) for name, each in last.by_table.items()}
     for name, table in tables.items():
-        # A temporary ID stands for any present folder, so it must not be taken for one that replaces it.
-        if name not in folders and table.folder and erasure.is_pending(table.folder):
+        # A temporary ID stands for any present folder of this store, so it must not be taken for one that replaces it.
+        present = folders[name].folder if name in folders else None
+        is_own = present is not None and creator_of(present.id, present.store) == present.store
+        if table.folder and erasure.is_pending(table.folder) and not is_own:
             tables[name] = table.model_copy(update={"folder": None, "superseded": {table.folder: table.at} | table.superseded})
     for name, each in folders.items() if limit else ():
         table = tables.get(name) or _unswept(last, limit, now)

@@ -21,7 +21,7 @@ from pyspark.sql import DataFrame
 from pyspark.sql import functions as F
 from pyspark.sql.types import StructType
 
-from pfspark import cnset
+from pfspark import cnset, cntext
 from pfspark.errors import RefusedError
 from pfspark.model.command_lines import run
 from pfspark.model.constants import ERASE_WITHIN, REVISION_ACTIONS, Action, Entry
@@ -86,6 +86,11 @@ class Folder:
     replicas: frozenset[str]
     incarnation: int
     erase_within: timedelta | Literal[False] | None = None
+
+
+def creator_of(folder: str, store: str) -> str:
+    """Return the store that has created a folder, given the ID under which `store` knows it."""
+    return store if folder.startswith("@") else cntext.split_label(folder.rpartition(":")[0])[0]
 
 
 @dataclass(frozen=True)
