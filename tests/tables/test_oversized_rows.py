@@ -97,40 +97,37 @@ def test_large_first_copy_and_reseed_leave_out_an_oversized_row(hosts, low_limit
     assert_equal_without_problems(eu, us)
 
 
+def hold_overwrites(eu, us, names):
+    """US overwrites the tables after EU has reseeded them. These overwrites are never sent, so no manifest describes them."""
+    eu.replicate(tables=[*names], reseed=True)
+    for name in names:
+        us[name].sql(f"INSERT OVERWRITE $t {letters('x')}")
+    us.replicate(**LIMIT)
+
+
+def exchange_rival_overwrites(eu, us, names):
+    send_rival_overwrites(eu, us, names), settle(eu, us, **LIMIT)
+
+
 @pytest.mark.exhaustive
-def test_rejected_rival_overwrite_names_the_version_with_a_row_that_was_left_out(hosts, low_limit, caplog):
-    """EU's overwrite has replaced `q` on purpose, but has never seen the large row of the same commit."""
+@pytest.mark.parametrize(
+    ("overwrite", "first", "last"),
+    [(exchange_rival_overwrites, "ab", "cdefghi"), (hold_overwrites, "abcdefgh", "abcdefghq")],
+    ids=["rival", "held"],
+)
+def test_rejected_overwrite_names_the_version_with_a_row_that_was_left_out(hosts, low_limit, caplog, overwrite, first, last):
+    """EU has replaced the tables after it has got `q`, but has never seen the large row of the same commit."""
     eu, us = hosts
     names = "complete", "partial"
     for name in names:
-        eu[name].create(letters("ab"))
+        eu[name].create(letters(first))
     copy_all(eu, us)
     us["complete"].sql(f"INSERT INTO $t {letters('q')}")
     us["partial"].sql(f"INSERT INTO $t {letters('q')} UNION ALL SELECT {LARGE}")
     version = us["partial"].version
     us.replicate(), eu.replicate()
-    send_rival_overwrites(eu, us, names)
-    settle(eu, us, **LIMIT), us.decide(complete="reject", partial="reject"), settle(us, eu, **LIMIT)
-    assert [[text_of(site[name]) for name in names] for site in hosts] == [["cdefghi"] * 2] * 2
-    [warning] = [each for each in caplog.messages if "does not bring back" in each]
-    assert "partial" in warning and f"VERSION AS OF {version}" in warning
-
-
-@pytest.mark.exhaustive
-def test_rejected_held_overwrite_names_the_version_with_a_row_that_was_left_out(hosts, low_limit, caplog):
-    """The overwrite was never sent, so no manifest tells what it has followed."""
-    eu, us = hosts
-    names = "complete", "partial"
-    for name in names:
-        eu[name].create(letters("abcdefgh"))
-    copy_all(eu, us)
-    us["complete"].sql(f"INSERT INTO $t {letters('q')}")
-    us["partial"].sql(f"INSERT INTO $t {letters('q')} UNION ALL SELECT {LARGE}")
-    version = us["partial"].version
-    us.replicate(), eu.replicate(), eu.replicate(tables=[*names], reseed=True)
-    for name in names:
-        us[name].sql(f"INSERT OVERWRITE $t {letters('x')}")
-    us.replicate(**LIMIT), us.decide(complete="reject", partial="reject"), settle(us, eu, **LIMIT)
-    assert [[text_of(site[name]) for name in names] for site in hosts] == [["abcdefghq"] * 2] * 2
+    overwrite(eu, us, names)
+    us.decide(complete="reject", partial="reject"), settle(us, eu, **LIMIT)
+    assert [[text_of(site[name]) for name in names] for site in hosts] == [[last] * 2] * 2
     [warning] = [each for each in caplog.messages if "does not bring back" in each]
     assert "partial" in warning and f"VERSION AS OF {version}" in warning
