@@ -155,6 +155,7 @@ class Mode:
     Attributes:
         is_full: Whether all rows are compared, and not only those of the changed keys.
         has_mixed_columns: Whether the versions of a key can lack different columns.
+        awaits_verdict: Whether the unsent deletions need a verdict, so that the edits of other sites must not undo them yet.
     """
 
     situation: Situation
@@ -163,6 +164,7 @@ class Mode:
     is_full: bool
     has_mixed_columns: bool
     shape: Shape = Shape.GENERAL
+    awaits_verdict: bool = False
 
 
 def counted_hash() -> Column:
@@ -397,7 +399,7 @@ def _with_actions(rows: DataFrame, mode: Mode) -> DataFrame:
         .when(F.lit(mode.writes is Allowed.NOTHING) & ~is_undone, F.lit(None))
         .when(is_only_here | F.col("is_invalid") | target.eqNullSafe(current), F.lit(None))
         .when((is_withheld & target.eqNullSafe(F.col("hash"))) | (F.col("edit") == Edit.OVERSIZED), F.lit(None))
-        .when(is_withheld & current.isNotNull(), RowAction.BLOCKED)
+        .when(is_withheld & (current.isNotNull() | F.lit(mode.awaits_verdict)), RowAction.BLOCKED)
         .when(F.col("refusal").isNotNull(), F.col("refusal"))
         .when(target.isNull(), F.when(may_remove, RowAction.REMOVE).otherwise(RowAction.SPARE))
         .when(F.col("is_unavailable"), RowAction.UNAVAILABLE)

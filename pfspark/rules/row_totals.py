@@ -20,6 +20,7 @@ _HAS_OTHER_VERSION = "winner is not null and (sent is null or sent.rank < 0)"
 """In a first pass, whether the folder knows a key. The table's own version then yields."""
 _IS_EDITED = f"edit in ('{Edit.SENT}', '{Edit.WITHHELD}')"
 _IS_DELETED_HERE = f"{_IS_EDITED} and current is null and had_row"
+_IS_UNSENT_DELETION = f"edit = '{Edit.WITHHELD}' and current is null and had_row"
 
 
 def _count_if(condition: str) -> Any:
@@ -33,6 +34,8 @@ class Totals:
 
     Attributes:
         invalid_rows: The number of rows whose key is null or not unique.
+        undone_deletions: The number of unsent deletions whose rows are written again, because another site has changed them.
+        needless_deletions: The number of unsent deletions that cease to wait, because another site has made them too.
         added_hashes: The sum of the hashes of the rows that are written.
         removed_hashes: The sum of the hashes of the rows that are overwritten or removed.
         counted_rows: By how much the rows of the table's checksum grow, and `counted_hashes` the sum of their hashes.
@@ -53,6 +56,8 @@ class Totals:
     deleted_twice: int = _count_if(
         f"winner is not null and winner.hash is null and (losers is not null or (edit = '{Edit.WITHHELD}' and current is null))"
     )
+    undone_deletions: int = _count_if(f"{_IS_UNSENT_DELETION} and action = '{RowAction.WRITE}'")
+    needless_deletions: int = _count_if(f"{_IS_UNSENT_DELETION} and hash is null")
     oversized: int = _count_if(f"edit = '{Edit.OVERSIZED}'")
     new_rows: int = _count_if(f"{_IS_EDITED} and current is not null and startswith(waited_for, '{Wait.SEND}') is not true")
     shown_edits: int = _count_if(f"edit = '{Edit.SENT}' and current is not null and action is null")

@@ -8,7 +8,6 @@ from uuid import uuid4
 
 import pytest
 
-from pfspark.lake.syncs import Syncs
 from pfspark.sync.table.delta.names import TableName
 from pfspark.sync.table.delta.view import TableView
 from tests.support.schemas import schemas, settle
@@ -327,41 +326,3 @@ def test_second_reseed_releases_no_hold_on_the_rows_of_a_lost_site(spark, tmp_pa
                     eu.replicate(tables="t", reseed=True)
                 us.replicate()
                 assert (us.held(), us["t"].values()[9]) == ({"t": ["id=9"]}, "asia")
-
-
-@pytest.mark.exhaustive
-def test_rejection_discards_an_overwrite_whose_deleted_rows_have_returned(hosts):
-    """The edits of US win over the held deletions, so that none is left when the verdict is carried out."""
-    eu, us = hosts
-    eu["t"].create(numbered(0, 8), KEYED)
-    copy_all(eu, us)
-    us["t"].sql("UPDATE $t SET v = 'us'"), us.replicate()
-    expected = us.contents()
-    eu["t"].sql(f"INSERT OVERWRITE $t {numbered(9, 10, 'bad')}")
-    eu.replicate(**LIMIT), eu.decide(t="reject"), eu.replicate(**LIMIT), us.replicate()
-    assert (eu.contents(), us.contents(), eu.problems, us.problems) == (expected, expected, {}, {})
-
-
-@pytest.mark.exhaustive
-def test_overwrite_stays_held_when_the_edits_of_another_site_bring_its_deleted_rows_back(hosts):
-    """US has updated all rows, or in `partly` all but one. `emptied` has no rows of its own to send."""
-    eu, us = hosts
-    names = "approved", "partly", "raised", "rejected"
-    for name in (*names, "emptied"):
-        eu[name].create(numbered(0, 8), KEYED)
-    copy_all(eu, us)
-    for name in (*names, "emptied"):
-        us[name].sql(f"UPDATE $t SET v = 'us' WHERE id >= {int(name == 'partly')}")
-        eu[name].sql("TRUNCATE TABLE $t" if name == "emptied" else f"INSERT OVERWRITE $t {numbered(9, 10, 'new')}")
-    us.replicate(), eu.replicate(**LIMIT)
-    for name in (*names, "emptied"):  # any further change makes EU look at the hold again
-        us[name].sql("INSERT INTO $t VALUES (8, 'us')")
-    expected = us.contents()
-    settle(us, eu, **LIMIT)
-    assert (us.contents(), sorted(eu.held())) == (expected, [*names])
-    assert "Approving sends only the rows" in eu.problems["approved"] and "Approving deletes" in eu.problems["partly"]
-    assert sum("sends only the rows" in each["effects"] for each in Syncs(eu.lake).held()) == 3 * 8
-    eu.decide(approved="approve", partly="reject", rejected="reject")
-    eu.replicate(tables="raised", max_delete=3), settle(eu, us, **LIMIT)
-    expected |= {name: [*expected[name], (9, "new")] for name in ("approved", "raised")}
-    assert (eu.contents(), us.contents(), eu.problems, us.problems) == (expected, expected, {}, {})

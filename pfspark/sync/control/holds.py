@@ -137,12 +137,11 @@ class Holds:
 
     def replace(
         self, held: Relation | None = None, unchecked: DataFrame | None = None, *, basis: str = "", subject: str = "",
-        effects: Mapping[str, str] | None = None,
+        effects: str = "",
     ) -> None:  # fmt: skip
         """Record the `HELD` rows that remain after the pass, if any. Only the difference is written.
 
         Each `deletion` of `unchecked` that was held stays so, with any verdict on it. `Hold` describes the other arguments.
-        The `effects` are given by direction.
         """
         recorder, held = self._recorder, Relation.empty(struct(HELD)) if held is None else held.select(struct(HELD))
         if self._options.dry_run or (held.is_empty and not self.current):
@@ -163,7 +162,7 @@ class Holds:
             since = min(old.since if old and old.first_row_at == first else first, now)
             holds[row["direction"]] = Hold(
                 count=row["count"], since=since, limit=self._options.limit, first_row_at=first, basis=basis, subject=subject,
-                effects=(effects or {}).get(row["direction"], ""),
+                effects=effects,
             )  # fmt: skip
         if holds != health.holds or not results["rows"].is_empty:
             recorder.commit(health.model_copy(update={"holds": holds}), at, results["rows"])

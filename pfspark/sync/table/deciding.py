@@ -30,7 +30,7 @@ from pfspark.sync.table.delta.layouts import Layout
 from pfspark.sync.table.life import Action, Change, interventions, key_choice, partition_times
 from pfspark.sync.table.life.observation import Observation
 from pfspark.sync.table.life.reseeding import enter_generation
-from pfspark.sync.table.life.ruling import Ruling, rule_on_table
+from pfspark.sync.table.life.ruling import Ruling, expects_deletions, rule_on_table
 from pfspark.sync.table.planning.obstacles import find_obstacle, find_rollback, is_caught_up
 from pfspark.sync.table.planning.plan import Plan, has_work, make_plan
 from pfspark.sync.table.planning.situation import classify
@@ -118,7 +118,9 @@ def _for_decisions(plan: Plan, decisions: Decisions, holds: Holds) -> Task:
     observed = plan.observed
     damage, path = find_damage(plan, decisions.totals), observed.request.store.root_path
     rows_before_hold = observed.state.summary.rows_before_hold if observed.state else {}
-    limit = Limit(observed.options.limit, observed.rebuild, plan.receives_rebuild, rows_before_hold, path, damage)
+    options = observed.options
+    is_left_to_sender = options.delete and not options.sends and expects_deletions(observed, holds)
+    limit = Limit(options.limit, observed.rebuild, plan.receives_rebuild, rows_before_hold, path, damage, is_left_to_sender)
     decisions, held = limit_deletions(decisions, limit, holds)
     decisions, composed = compose_rows(leave_out_changes(decisions, only_appends=plan.only_appends))
     # There is an `outdated_table` if the whole table is to be overwritten with the replicated rows.

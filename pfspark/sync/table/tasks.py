@@ -142,8 +142,8 @@ def stop_write(plan: Plan, review: Review, supervisor: Supervisor) -> Next:
     """
     observed, holds, log = plan.observed, supervisor.holds, supervisor.log
     if review.entries is not None:
-        listed, effects = review.write.select_holds(holds), {review.write.direction: review.write.value}
-        listed.replace(review.entries, basis=basis_of(observed), subject=review.subject, effects=effects)
+        listed = review.write.select_holds(holds)
+        listed.replace(review.entries, basis=basis_of(observed), subject=review.subject, effects=review.write.value)
     if review.hold:
         log.report(review.hold)
         # Only a routine pass can still send. Any other would also record the incoming changes, which would end the hold.

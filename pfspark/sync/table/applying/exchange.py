@@ -81,7 +81,7 @@ def carry_out(exchange: Exchange, state: State, supervisor: Supervisor) -> State
         log.has_edits = True
     log.has_edits |= compaction.compact(observed.request, observed.records, confirmed, due)
     observed.records.remove_obsolete(confirmed)
-    supervisor.holds.replace(held.rows, effects=held.effects)
+    supervisor.holds.replace(held.rows)
     # Any pass but a routine one merges both sides even if it only sends, so it ends a hold on merging the table.
     if plan.situation is not Situation.ROUTINE:
         supervisor.holds.of_merging().replace()

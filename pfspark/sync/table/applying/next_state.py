@@ -134,11 +134,11 @@ def _rows_before_hold(plan: Plan, held: Held, tally: Tally) -> dict[Wait, int]:
 
     If this call leaves out the deletions of a direction, the earlier size is kept, so that new rows do not dilute the loss.
     """
-    last, options = plan.observed.state, plan.observed.options
-    is_reviewed = {Wait.SEND: options.sends and options.delete, Wait.WRITE: plan.may_write and options.delete}
-    earlier = last.summary.rows_before_hold if last else {}
-    kept = {direction: rows for direction, rows in earlier.items() if tally.waiting[direction] and not is_reviewed[direction]}
-    return kept | {direction: each.rows_before for direction, each in held.by_direction.items()}
+    last, is_reviewed = plan.observed.state, plan.may_write and plan.observed.options.delete
+    earlier = last.summary.rows_before_hold.get(Wait.WRITE) if last and not is_reviewed else None
+    hold = held.by_direction.get(Wait.WRITE)
+    sizes = {Wait.SEND: held.rows_before, Wait.WRITE: hold.rows_before if hold else earlier}
+    return {direction: rows for direction, rows in sizes.items() if rows is not None and tally.waiting[direction]}
 
 
 def _unsent_rebuild(rebuild: Rebuild | None, held: Held, tally: Tally) -> UnsentRebuild | None:

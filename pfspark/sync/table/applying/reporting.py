@@ -38,7 +38,7 @@ EXAMPLES = 3
 EXAMPLE_CHARS = 60
 _LEFT_OUT = {
     RowAction.BLOCKED: (
-        "not overwritten, because this call does not send, and both this site and another have changed them",
+        "not overwritten, because both this site and another have changed them, and this call does not send such changes",
         "To discard all local changes of the table, {refill}. To send them all, so that the later change of a row wins, {both}",
     ),
     RowAction.UNFIT: (
@@ -139,7 +139,7 @@ def row_notices(decisions: Decisions, held: Held, observed: Observation) -> Iter
     remedies = {
         "repeat": commands.repeat(),
         "refill": commands.repeat("--refill"),
-        "both": commands.with_direction("both").repeat(),
+        "both": commands.sending_all().repeat() if options.sends else commands.with_direction("both").repeat(),
         # Without a key, a corrected row would be a new one, which the other sites get beside the original.
         "repair": f"Correct the rows here, or change them at another site, and then {commands.repeat()}"
         if decisions.subject.key
@@ -156,8 +156,9 @@ def row_notices(decisions: Decisions, held: Held, observed: Observation) -> Iter
         )
         remedy = f"The other rows replicate. Shorten or delete these, and then {commands.repeat()}"
         yield Notice(f"{counted(rows, 'row')} not sent, because {cause}", remedy, rows)
+    is_blocking_explained = held.withholds_rows or Wait.SEND in held.by_direction  # by one of the notices below
     for action, (cause, remedy) in _LEFT_OUT.items():
-        if (rows := getattr(totals, action)) and not (action is RowAction.BLOCKED and held.withholds_rows):
+        if (rows := getattr(totals, action)) and not (action is RowAction.BLOCKED and is_blocking_explained):
             examples = _examples(decisions, f"action = '{action}'")
             yield Notice(f"{counted(rows, 'row')} {cause}: {examples}", remedy.format(**remedies), rows)
     if rows := totals.unavailable:
@@ -167,7 +168,7 @@ def row_notices(decisions: Decisions, held: Held, observed: Observation) -> Iter
         others = " with the other changes of the overwrite" if direction is Wait.SEND and held.withholds_rows else ""
         yield Notice(
             f"{counted(rows, 'deletion')} held{others}, because {cause}",
-            f"{held.effects.get(direction, DELETION_EFFECTS[direction])}. {commands.decide()}",
+            f"{DELETION_EFFECTS[direction]}. {commands.decide()}",
             rows,
             Kind.HOLD,
         )

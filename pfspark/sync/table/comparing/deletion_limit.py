@@ -36,8 +36,6 @@ from pfspark.sync.table.state.parts import UnsentRebuild
 _INSEPARABLE = (
     "the rejected overwrite is too old to tell its rows from other edits. Approve it, or discard all of these with --refill"
 )
-_OVERTAKEN = "it still needs a decision, although other sites have since changed all the deleted rows"
-_OVERTAKEN_EFFECTS = "Approving sends only the rows that the overwrite has written, and rejecting discards those"
 
 
 class Limit(NamedTuple):
@@ -50,6 +48,7 @@ class Limit(NamedTuple):
             or 0 if an earlier release has not recorded it.
         path: The path of the folder, under which held deletions are listed.
         damage: Any loss of the table's rows, which is never sent without an approval.
+        is_left_to_sender: Whether the pass only receives, and another call is going to apply the limit to the table's deletions.
     """
 
     rows: int
@@ -58,6 +57,7 @@ class Limit(NamedTuple):
     rows_before_hold: Mapping[Wait, int]
     path: str
     damage: Damage | None
+    is_left_to_sender: bool
 
     def cause(self, direction: Wait, deletions: int, loss: Loss) -> str | None:
         """Return why this many `deletions`, which cause the net `loss`, need an approval, or None if they need none."""
@@ -88,7 +88,7 @@ class Held:
         sends_approved: Whether an administrator has approved the deletions that the pass sends.
         withholds_rows: Whether an overwrite waits as a whole, although the options would let the pass send its rows.
         has_lost_rows: Whether deletions that may be damage remain unsent.
-        effects: What an approval and a rejection do, for each direction in which that is not the usual.
+        rows_before: If unsent deletions need a verdict, now or once a call sends, how many rows the table had before them.
     """
 
     by_direction: Mapping[Wait, Hold] = field(default_factory=dict)
@@ -96,7 +96,7 @@ class Held:
     sends_approved: bool = False
     withholds_rows: bool = False
     has_lost_rows: bool = False
-    effects: Mapping[str, str] = field(default_factory=dict)
+    rows_before: int | None = None
 
 
 def require_valid_keys(decisions: Decisions, observed: Observation) -> None:
@@ -119,7 +119,7 @@ def require_valid_keys(decisions: Decisions, observed: Observation) -> None:
 def limit_deletions(decisions: Decisions, limit: Limit, holds: Holds) -> tuple[Decisions, Held]:
     """Hold back mass deletions in each direction, and return the remaining decisions and a description of what is held.
 
-    Deletions are held if they exceed the limit and half of the table. A verdict, a higher limit or the return of the rows
+    Deletions are held if they exceed the limit and half of the table. A verdict, a higher limit or refilling the table
     releases them. If the pass sends a rebuild whose loss was already checked as a whole, only the received deletions are limited.
     """
     rebuild = limit.rebuild
@@ -133,8 +133,34 @@ def limit_deletions(decisions: Decisions, limit: Limit, holds: Holds) -> tuple[D
         decisions, held = _limit_each_deletion(decisions, limit, held, Wait.SEND, holds)
     elif rebuild.unsent and not rebuild.is_counted:
         decisions, held = _limit_overwrite(decisions, limit, rebuild.unsent, holds) or (decisions, held)
+    if (rows_before := _rows_before_unsent(decisions, limit, held, is_reviewed=sends_deletions)) is not None:
+        # Rows that other sites have deleted too count on neither side, or the rest would seem to be a small part of the table.
+        held = replace(held, rows_before=max(rows_before - decisions.totals.needless_deletions, 0))
+        decisions = _keeping_deletions(decisions)
     decisions, held = _limit_each_deletion(decisions, limit, held, Wait.WRITE, holds)
     return decisions, replace(held, has_lost_rows=bool(limit.damage) and (Wait.SEND in held.by_direction or not sends_deletions))
+
+
+def _rows_before_unsent(decisions: Decisions, limit: Limit, held: Held, *, is_reviewed: bool) -> int | None:
+    """Return how many rows the table had before the unsent deletions that need a verdict, or None if there are none.
+
+    Unless the pass has applied the limit to them (`is_reviewed`), they are those of an earlier hold, or of one that is to come.
+    """
+    if is_reviewed:
+        return hold.rows_before if (hold := held.by_direction.get(Wait.SEND)) else None
+    if Wait.SEND in limit.rows_before_hold:
+        return limit.rows_before_hold[Wait.SEND]
+    loss = _loss(decisions, limit, Wait.SEND, count := decisions.totals.new_deletions, None)
+    return loss.before if limit.is_left_to_sender and limit.cause(Wait.SEND, count, loss) else None
+
+
+def _keeping_deletions(decisions: Decisions) -> Decisions:
+    """Decide again if the edits of other sites would undo unsent deletions, so that these edits wait for the verdict.
+
+    Each row that came back would make the loss smaller, until the remaining deletions were sent without an approval.
+    """
+    mode = replace(decisions.mode, awaits_verdict=True)
+    return decide(decisions.subject, decisions.inputs, mode) if decisions.totals.undone_deletions else decisions
 
 
 class _Excess(NamedTuple):
@@ -173,39 +199,17 @@ def _limit_each_deletion(decisions: Decisions, limit: Limit, held: Held, directi
 
 def _limit_overwrite(decisions: Decisions, limit: Limit, overwrite: UnsentRebuild, holds: Holds) -> tuple[Decisions, Held] | None:
     """Apply the limit to an unsent overwrite, which is sent, undone or held as a whole. Return None if it needs no verdict."""
-    if (earlier := holds.current.get(Wait.SEND)) and not decisions.totals.deleted_rows:
-        return _limit_overtaken_overwrite(decisions, limit, overwrite, holds, earlier)
-    excess = _find_excess(decisions, limit, Wait.SEND, holds, overwrite)
-    return excess and _decide_overwrite(excess.decisions, overwrite, excess.reviewed, excess.hold, holds)
-
-
-def _limit_overtaken_overwrite(
-    decisions: Decisions, limit: Limit, overwrite: UnsentRebuild, holds: Holds, earlier: sync_health.Hold
-) -> tuple[Decisions, Held] | None:
-    """Decide about a held overwrite that has no deletions left. Return None if it is sent.
-
-    The edits of other sites can win over all of them. That is no approval of the rows that the overwrite has written.
-    """
-    entries = verdicts.entries_of_overwrite(decisions.evaluator, overwrite, holds)
-    verdict, cause = verdicts.on_all(decisions.evaluator, entries, holds), _OVERTAKEN
-    if verdict is Command.REJECT:
-        if undone := _undo_overwrite(decisions.materialized(), overwrite, NO_KEYS):
-            return undone, Held()
-        cause = _INSEPARABLE
-    else:
-        is_released = verdict is Command.APPROVE or entries.is_empty or limit.rows > earlier.limit
-        if is_released or not decisions.totals.sent_rows or _has_later_edits(decisions, overwrite):
-            return None
-    hold = Hold(earlier.count, cause, _loss(decisions, limit, Wait.SEND, 0, earlier).before)
-    return _sending_nothing(decisions), replace(_overwrite_held(hold, entries), effects={Wait.SEND: _OVERTAKEN_EFFECTS})
-
-
-def _has_later_edits(decisions: Decisions, overwrite: UnsentRebuild) -> bool:
-    """Return whether users may have filled the table since an overwrite. Only the commits of a sync have a `marker`."""
-    table, version = decisions.subject.table, overwrite.version
-    if table is None or version is None:
-        return True
-    return any(each.changes_rows and not each.marker for each in table.with_history_from(version).history.after(version))
+    if excess := _find_excess(decisions, limit, Wait.SEND, holds, overwrite):
+        return _decide_overwrite(excess.decisions, overwrite, excess.reviewed, excess.hold, holds)
+    # None of the listed deletions may be left, as when other sites have made them too. A rejection must still discard new rows.
+    earlier = holds.current.get(Wait.SEND)
+    if not earlier or verdicts.on_overwrite(decisions.evaluator, overwrite, holds) is not Command.REJECT:
+        return None
+    if (discarded := written_by(overwrite, decisions.materialized())) is not None:
+        return decide(decisions.subject, replace(decisions.inputs, discarded=discarded), decisions.mode), Held()
+    entries = holds.listed.where(lambda column: column("direction") == str(Wait.SEND))
+    hold = Hold(earlier.count, _INSEPARABLE, _loss(decisions, limit, Wait.SEND, 0, earlier).before)
+    return _sending_nothing(decisions), _overwrite_held(hold, entries)
 
 
 def _find_excess(
@@ -220,8 +224,7 @@ def _find_excess(
     loss = _loss(decisions, limit, direction, count, earlier)
     # Enough rows have come back to make the loss smaller than what was held, and no verdict (`holds.request`) is pending.
     is_filled_again = earlier is not None and loss.rows < earlier.count and not holds.request
-    # The rows that other sites have brought back do not release an overwrite.
-    stays_held = count and earlier and not (is_filled_again and (overwrite is None or _has_later_edits(decisions, overwrite)))
+    stays_held = count and earlier and not is_filled_again
     if not (limit.cause(direction, count, loss) or stays_held):  # the totals suffice, so no deletion is read
         return None
     decisions = decisions.materialized()
@@ -269,26 +272,20 @@ def _replaced_by_equal_rows(decisions: Decisions) -> Relation:
 def _decide_overwrite(
     decisions: Decisions, overwrite: UnsentRebuild, deletions: Relation, hold: Hold, holds: Holds
 ) -> tuple[Decisions, Held]:
-    """Send, undo or hold an overwrite as a whole, given its `deletions` and the `hold` that describes them."""
+    """Send, undo or hold an overwrite as a whole, given its `deletions` and the `hold` that describes them.
+
+    A rejection brings the deleted rows back, and discards those that the overwrite has written. It keeps the other edits, so the
+    overwrite stays held if they cannot be told apart.
+    """
     verdict = verdicts.on_all(decisions.evaluator, deletions, holds)
     if verdict is Command.APPROVE:
         return decisions, Held(sends_approved=True)
     if verdict is Command.REJECT:
-        if undone := _undo_overwrite(decisions, overwrite, deletions):
-            return undone, Held()
+        if (discarded := written_by(overwrite, decisions)) is not None:
+            undoing = replace(decisions, inputs=replace(decisions.inputs, discarded=discarded))
+            return _decide_without_deletions(undoing, Wait.SEND, Relation.empty(deletions.columns), deletions), Held()
         hold = hold._replace(cause=_INSEPARABLE)
     return _sending_nothing(decisions), _overwrite_held(hold, deletions)
-
-
-def _undo_overwrite(decisions: Decisions, overwrite: UnsentRebuild, deletions: Relation) -> Decisions | None:
-    """Decide again, so that the rows of the `deletions` come back, and those that an overwrite has written are discarded.
-
-    Other edits are kept. Return None if they cannot be told from those of the overwrite.
-    """
-    if (discarded := written_by(overwrite, decisions)) is None:
-        return None
-    undoing = replace(decisions, inputs=replace(decisions.inputs, discarded=discarded))
-    return _decide_without_deletions(undoing, Wait.SEND, Relation.empty(deletions.columns), deletions)
 
 
 def _overwrite_held(hold: Hold, entries: Relation) -> Held:

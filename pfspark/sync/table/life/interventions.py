@@ -9,7 +9,6 @@ import logging
 from collections.abc import Callable, Mapping
 
 from pfspark.errors import RefusedError
-from pfspark.rules.row_decisions import Wait
 from pfspark.sync.control.holds import REBUILD_EFFECTS
 from pfspark.sync.control.requests import Command
 from pfspark.sync.table.change_sets import generations
@@ -53,7 +52,7 @@ def _hold(ruling: Ruling, supervisor: Supervisor, subject: str, effects: str) ->
     recorded = [(each.basis, each.subject) for each in holds.current.values()]
     if not observed.options.dry_run and (holds.request or recorded != [(ruling.basis, subject)]):
         supervisor.renew()
-        holds.replace(verdicts.entry_of_table(observed), basis=ruling.basis, subject=subject, effects={Wait.SEND: effects})
+        holds.replace(verdicts.entry_of_table(observed), basis=ruling.basis, subject=subject, effects=effects)
 
 
 def _announce_drop(ruling: Ruling, supervisor: Supervisor) -> None:

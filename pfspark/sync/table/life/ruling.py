@@ -124,10 +124,10 @@ def _only_feeds(observed: Observation, holds: Holds | None) -> bool:
     has_received = any(writer != state.folder.writer for writer in state.folder.cursors)
     # `usual` is what the site's calls may do without options, and "pull" is the stored name for only sending.
     may_do_more = options.receives or options.delete or usual.direction != "pull" or usual.delete
-    return not (may_do_more or has_received or _expects_deletions(observed, holds))
+    return not (may_do_more or has_received or expects_deletions(observed, holds))
 
 
-def _expects_deletions(observed: Observation, holds: Holds | None) -> bool:
+def expects_deletions(observed: Observation, holds: Holds | None) -> bool:
     """Return whether another call of this site is going to send the table's deletions, and to count them against the limit."""
     has_sent_some = observed.state is not None and observed.state.summary.sends_deletions
     is_holding_some = holds is not None and Wait.SEND in holds.health.holds
@@ -204,7 +204,7 @@ def _known_facts(
         command=_command(observed.options),
         verdict=verdicts.on_table(observed, holds) if holds else None,
         sends=observed.options.allowed_to_send,
-        never_deletes=not _expects_deletions(observed, holds),
+        never_deletes=not expects_deletions(observed, holds),
         has_key=bool(state and state.table.key),
         is_redefined=_is_redefined(observed, finding),
         # Without a state, other writers are assumed, because a lake that has lost its records may have lost their rows too.

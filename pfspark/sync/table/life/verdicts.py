@@ -35,10 +35,11 @@ def on_table(observed: Observation, holds: Holds) -> Command | None:
     return on_all(observed.lookup.evaluator, entry_of_table(observed), holds) if observed.state and holds.request else None
 
 
-def entries_of_overwrite(evaluator: Evaluator, overwrite: UnsentRebuild, holds: Holds) -> Relation:
-    """Return the deletions that were listed for an overwrite, even if their rows have returned since."""
-    statement = overwrite_id(overwrite)
-    return evaluator.run(_of_statement(holds.listed.node, statement=statement)) if statement else Relation.empty(struct(HELD))
+def on_overwrite(evaluator: Evaluator, overwrite: UnsentRebuild, holds: Holds) -> Command | None:
+    """Return the verdict on the deletions that were listed for an overwrite, even if their rows have returned since."""
+    if not (holds.request and (statement := overwrite_id(overwrite))):
+        return None
+    return on_all(evaluator, evaluator.run(_of_statement(holds.listed.node, statement=statement)), holds)
 
 
 def entry_of_table(observed: Observation) -> Relation:

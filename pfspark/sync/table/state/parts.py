@@ -227,7 +227,7 @@ class PassSummary:
         searched_sets: The `Listing.digest` of the change sets that lacked the values of a winner, or nothing if none did.
         held: The directions in which the limit holds deletions back.
         rows_before_hold: For each direction with a hold, including one that the pass has left to another call, how many rows the
-            affected table had when it began, or 0 if that is unknown.
+            affected table had when it began, or 0 if that is unknown. Rows that two sites have deleted do not count.
         sends_deletions: Whether this or any earlier pass was allowed to send deletions.
         known: The number of rows that both sides have.
         notices: What the pass has left out, and the changes of the source's layout that the table has refused.

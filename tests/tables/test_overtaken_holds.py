@@ -1,0 +1,91 @@
+"""What other sites do to the rows whose deletion is held neither releases the rest nor defeats a verdict.
+
+Each table is a case of its own. The tables of a test share their calls.
+"""
+
+import pytest
+
+from pfspark.lake.syncs import Syncs
+from tests.support.schemas import settle
+from tests.support.syncs import Killed
+from tests.support.table_sync import kill
+from tests.tables.test_rebuilds import KEYED, LIMIT, copy_all, numbered
+
+pytestmark = [pytest.mark.integration, pytest.mark.data_loss]
+
+OVERWRITE = f"INSERT OVERWRITE $t {numbered(9, 10, 'new')}"
+LATER_ROW = "INSERT INTO $t VALUES (8, 'us')"
+"""Any further change makes a pass look at its hold again."""
+
+
+def test_updates_of_another_site_wait_for_the_verdict(hosts):
+    eu, us = hosts
+    for name in "deleted", "overwritten":
+        eu[name].create(numbered(0, 8), KEYED)
+    copy_all(eu, us)
+    eu["deleted"].sql("DELETE FROM $t WHERE id < 6"), eu["overwritten"].sql(OVERWRITE)
+    us["deleted"].sql("UPDATE $t SET v = 'us' WHERE id < 3"), us["overwritten"].sql("UPDATE $t SET v = 'us'")
+    us.replicate(), eu.replicate(**LIMIT)
+    us["deleted"].sql(LATER_ROW), eu["overwritten"].sql("INSERT INTO $t VALUES (20, 'eu')")
+    expected = us.contents()
+    us.replicate(), eu.replicate(**LIMIT), us.replicate()
+    assert (us.contents(), {name: len(rows) for name, rows in eu.held().items()}) == (expected, {"deleted": 6, "overwritten": 8})
+    assert "not overwritten" not in eu.problems["deleted"]
+    eu.decide(deleted="approve", overwritten="reject"), eu.replicate(**LIMIT), us.replicate()
+    expected = {
+        "deleted": [each for each in expected["deleted"] if each[0] not in (3, 4, 5)],
+        "overwritten": sorted([*expected["overwritten"], (20, "eu")], key=str),
+    }
+    assert (eu.contents(), us.contents(), eu.problems, us.problems) == (expected, expected, {}, {})
+
+
+@pytest.mark.exhaustive
+def test_hold_outlasts_other_calls_a_kill_and_the_loss_of_its_list(hosts, monkeypatch):
+    """A call that only receives is the first to see `received`. The updates of `keyless` delete rows that EU has deleted too."""
+    eu, us = hosts
+    names = ["forgotten", "keyless", "killed", "loaded", "received"]
+    for name in names:
+        eu[name].create(numbered(0, 8), *[KEYED] * (name != "keyless"))
+    copy_all(eu, us)
+    for name in names:
+        eu[name].sql("TRUNCATE TABLE $t"), us[name].sql("UPDATE $t SET v = 'us' WHERE id >= 3")
+    us.replicate(), eu.replicate(tables=["loaded", "received"], direction="receive", **LIMIT)
+    assert "5 rows not overwritten" in eu.problems["received"]
+    with monkeypatch.context() as patch, pytest.raises(Killed):
+        patch.setattr("pfspark.sync.table.applying.compaction.compact", lambda *_: kill())
+        eu.replicate(tables="killed", **LIMIT)
+    eu.replicate(max_delete=1)
+    Syncs(eu.lake).forget(eu.status()["forgotten"]["sync"])
+    eu["loaded"].sql(f"INSERT INTO $t {numbered(0, 8)}")
+    for name in names:
+        us[name].sql(LATER_ROW)
+    expected = us.contents()
+    us.replicate(), eu.replicate(delete=False, **LIMIT), settle(eu, us, delete=True, **LIMIT)
+    names.remove("loaded")
+    assert (us.contents(), sorted(eu.held())) == (expected, names)
+    eu.decide(**dict.fromkeys(names, "reject")), settle(eu, us, **LIMIT)
+    assert (eu.contents(), us.contents(), eu.problems, us.problems) == (expected, expected, {}, {})
+
+
+@pytest.mark.exhaustive
+def test_verdict_counts_although_another_site_has_changed_all_deleted_rows(hosts):
+    """Before the TRUNCATE, `emptied` has got a row that was never sent. After the verdict, users delete a row of `keyless`."""
+    eu, us = hosts
+    eu["keyless"].create(numbered(0, 8))
+    for name in "approved", "emptied", "raised":
+        eu[name].create(numbered(0, 8), KEYED)
+    copy_all(eu, us)
+    for name in "approved", "emptied", "raised":
+        us[name].sql("UPDATE $t SET v = 'us'")
+    for name in "approved", "keyless", "raised":
+        eu[name].sql(OVERWRITE)
+    eu["emptied"].sql("INSERT INTO $t VALUES (20, 'eu')", "TRUNCATE TABLE $t")
+    us["keyless"].sql("DELETE FROM $t WHERE id < 8", f"INSERT INTO $t {numbered(30, 38, 'us')}")
+    expected = us.contents()
+    us.replicate(), eu.replicate(**LIMIT)
+    eu.decide(approved="approve", emptied="reject", keyless="reject")
+    eu["keyless"].sql("DELETE FROM $t WHERE id = 30")
+    eu.replicate(tables="raised", max_delete=8), settle(eu, us, **LIMIT)
+    expected |= {name: [*expected[name], (9, "new")] for name in ("approved", "raised")}
+    expected |= {"emptied": sorted([*expected["emptied"], (20, "eu")], key=str), "keyless": expected["keyless"][1:]}
+    assert (eu.contents(), us.contents(), eu.problems, us.problems) == (expected, expected, {}, {})
