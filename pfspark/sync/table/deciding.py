@@ -8,6 +8,7 @@ from __future__ import annotations
 from dataclasses import replace
 from functools import partial
 
+from pfspark.rules.row_decisions import Wait
 from pfspark.sync.control.holds import Holds
 from pfspark.sync.table import tasks
 from pfspark.sync.table.applying import altering, other_writers, unfit_parts, withdrawal
@@ -34,6 +35,7 @@ from pfspark.sync.table.life.ruling import Ruling, expects_deletions, rule_on_ta
 from pfspark.sync.table.planning.obstacles import find_obstacle, find_rollback, is_caught_up
 from pfspark.sync.table.planning.plan import Plan, has_work, make_plan
 from pfspark.sync.table.planning.situation import classify
+from pfspark.sync.table.state.parts import PassSummary
 from pfspark.sync.table.state.pass_state import State
 from pfspark.sync.table.tasks import Task
 
@@ -116,12 +118,7 @@ def _for_decisions(plan: Plan, decisions: Decisions, holds: Holds) -> Task:
     Mass deletions are held, rows that the table cannot take are left out, and its constraints are checked.
     """
     observed = plan.observed
-    damage, path = find_damage(plan, decisions.totals), observed.request.store.root_path
-    rows_before_hold = observed.state.summary.rows_before_hold if observed.state else {}
-    options = observed.options
-    is_left_to_sender = options.delete and not options.sends and expects_deletions(observed, holds)
-    limit = Limit(options.limit, observed.rebuild, plan.receives_rebuild, rows_before_hold, path, damage, is_left_to_sender)
-    decisions, held = limit_deletions(decisions, limit, holds)
+    decisions, held = limit_deletions(decisions, _limit(plan, decisions, holds), holds)
     decisions, composed = compose_rows(leave_out_changes(decisions, only_appends=plan.only_appends))
     # There is an `outdated_table` if the whole table is to be overwritten with the replicated rows.
     replacement = plan_replacement(observed, decisions) if observed.outdated_table else None
@@ -141,6 +138,24 @@ def _for_decisions(plan: Plan, decisions: Decisions, holds: Holds) -> Task:
     if (unfit := unfit_parts.find_unfit_constraints(plan, decisions, composed)) and not observed.options.dry_run:
         return partial(tasks.drop_constraints, observed, unfit)
     return partial(tasks.exchange_rows, Exchange(plan, decisions, composed, replacement, held))
+
+
+def _limit(plan: Plan, decisions: Decisions, holds: Holds) -> Limit:
+    """Return what decides whether the deletions of a pass are held."""
+    observed, options = plan.observed, plan.observed.options
+    last = observed.state.summary if observed.state else PassSummary()
+    # A call without deletions may be the only one that sends, so it leaves them to another only if one has held them.
+    has_sender = expects_deletions(observed, holds) if options.delete else Wait.SEND in holds.health.holds
+    return Limit(
+        rows=options.limit,
+        rebuild=observed.rebuild,
+        receives_rebuild=plan.receives_rebuild,
+        rows_before_hold=last.rows_before_hold,
+        path=observed.request.store.root_path,
+        damage=find_damage(plan, decisions.totals),
+        needless_deletions=last.needless_deletions,
+        is_left_to_sender=has_sender and observed.request.is_writer and not (options.sends and options.delete),
+    )
 
 
 def _state_to_complete(ruling: Ruling) -> State | None:

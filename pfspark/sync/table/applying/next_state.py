@@ -105,11 +105,15 @@ def _summary(plan: Plan, decisions: Decisions, held: Held, tally: Tally, notices
     """Return the part of the next state that tells the next pass this one's options, holds and notices."""
     observed, totals = plan.observed, decisions.totals
     has_sent_deletions = any(each.summary.sends_deletions for each in (observed.state, observed.former_state) if each)
+    rows_before_hold = _rows_before_hold(plan, held, tally)
+    needless = totals.needless_deletions + (observed.state.summary.needless_deletions if observed.state else 0)
     return PassSummary(
         options=plan.options_digest,
         searched_sets=observed.listing.digest if totals.unavailable else "",
         held=[*held.by_direction],
-        rows_before_hold=_rows_before_hold(plan, held, tally),
+        rows_before_hold=rows_before_hold,
+        needless_deletions=needless if Wait.SEND in rows_before_hold else 0,
+        blocked=totals.blocked,
         sends_deletions=has_sent_deletions or observed.options.allowed_to_send is Allowed.ROWS_AND_DELETIONS,
         known=decisions.known_rows + totals.shown_edits + totals.written,
         notices=[Notice(each.text, rows=each.rows, kind=each.kind) for each in notices],  # in their stored form

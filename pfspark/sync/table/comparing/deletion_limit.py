@@ -48,7 +48,8 @@ class Limit(NamedTuple):
             or 0 if an earlier release has not recorded it.
         path: The path of the folder, under which held deletions are listed.
         damage: Any loss of the table's rows, which is never sent without an approval.
-        is_left_to_sender: Whether the pass only receives, and another call is going to apply the limit to the table's deletions.
+        needless_deletions: How many of the held deletions of this site other sites have made too, since the hold began.
+        is_left_to_sender: Whether another call is going to apply the limit to the deletions that this one does not send.
     """
 
     rows: int
@@ -57,6 +58,7 @@ class Limit(NamedTuple):
     rows_before_hold: Mapping[Wait, int]
     path: str
     damage: Damage | None
+    needless_deletions: int
     is_left_to_sender: bool
 
     def cause(self, direction: Wait, deletions: int, loss: Loss) -> str | None:
@@ -134,9 +136,7 @@ def limit_deletions(decisions: Decisions, limit: Limit, holds: Holds) -> tuple[D
     elif rebuild.unsent and not rebuild.is_counted:
         decisions, held = _limit_overwrite(decisions, limit, rebuild.unsent, holds) or (decisions, held)
     if (rows_before := _rows_before_unsent(decisions, limit, held, is_reviewed=sends_deletions)) is not None:
-        # Rows that other sites have deleted too count on neither side, or the rest would seem to be a small part of the table.
-        held = replace(held, rows_before=max(rows_before - decisions.totals.needless_deletions, 0))
-        decisions = _keeping_deletions(decisions)
+        decisions, held = _keeping_deletions(decisions), replace(held, rows_before=rows_before)
     decisions, held = _limit_each_deletion(decisions, limit, held, Wait.WRITE, holds)
     return decisions, replace(held, has_lost_rows=bool(limit.damage) and (Wait.SEND in held.by_direction or not sends_deletions))
 
@@ -148,10 +148,17 @@ def _rows_before_unsent(decisions: Decisions, limit: Limit, held: Held, *, is_re
     """
     if is_reviewed:
         return hold.rows_before if (hold := held.by_direction.get(Wait.SEND)) else None
+    if not limit.is_left_to_sender:
+        return None
     if Wait.SEND in limit.rows_before_hold:
         return limit.rows_before_hold[Wait.SEND]
-    loss = _loss(decisions, limit, Wait.SEND, count := decisions.totals.new_deletions, None)
-    return loss.before if limit.is_left_to_sender and limit.cause(Wait.SEND, count, loss) else None
+    if not decisions.subject.key:  # no edit of another site can undo a deletion
+        return None
+    totals = decisions.totals
+    # The new keys of a rebuild make up for its deletions.
+    count = min(totals.new_deletions, totals.rows_before - totals.rows_in_table) if limit.rebuild else totals.new_deletions
+    loss = _loss(decisions, limit, Wait.SEND, count, None)
+    return loss.before if limit.cause(Wait.SEND, count, loss) else None
 
 
 def _keeping_deletions(decisions: Decisions) -> Decisions:
@@ -329,7 +336,9 @@ def _loss(decisions: Decisions, limit: Limit, direction: Wait, deletions: int, e
         before = limit.rows_before_hold[direction] or min(before, deletions)
     if earlier and direction is Wait.WRITE and is_rebuild:
         inserted = min(inserted, max(deletions - earlier.count, 0))
-    return Loss(deletions - inserted if is_rebuild or not decisions.subject.key else deletions, before)
+    lost = deletions - inserted if is_rebuild or not decisions.subject.key else deletions
+    # Deletions that other sites have made too still count, or the rest would seem to be a small part of the table.
+    return Loss(lost + limit.needless_deletions if direction is Wait.SEND and lost > limit.rows else lost, before)
 
 
 def _approvals(manifests: Iterable[Manifest]) -> Relation:

@@ -29,7 +29,7 @@ class CommitNote(NamedTuple):
     @staticmethod
     def after(state: State, version: int) -> CommitNote:
         """Return the note for the write of a pass that has read a `version` of the table, and leaves a `state`."""
-        is_all_written = not (state.tally.waiting.get(Wait.WRITE) or state.folder.superseding)
+        is_all_written = not (state.tally.waiting.get(Wait.WRITE) or state.summary.blocked or state.folder.superseding)
         sent_up_to = version if state.has_sent_all_edits else None
         return CommitNote(state.folder.writer, state.folder.cursors, sent_up_to, is_all_written)
 

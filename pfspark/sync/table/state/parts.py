@@ -227,7 +227,9 @@ class PassSummary:
         searched_sets: The `Listing.digest` of the change sets that lacked the values of a winner, or nothing if none did.
         held: The directions in which the limit holds deletions back.
         rows_before_hold: For each direction with a hold, including one that the pass has left to another call, how many rows the
-            affected table had when it began, or 0 if that is unknown. Rows that two sites have deleted do not count.
+            affected table had when it began, or 0 if that is unknown.
+        needless_deletions: How many of the held deletions of this site other sites have made too, since the hold began.
+        blocked: The number of other sites' edits that are not written, because this site has unsent edits of those rows.
         sends_deletions: Whether this or any earlier pass was allowed to send deletions.
         known: The number of rows that both sides have.
         notices: What the pass has left out, and the changes of the source's layout that the table has refused.
@@ -237,6 +239,8 @@ class PassSummary:
     searched_sets: str = ""
     held: list[Wait] = field(default_factory=list)
     rows_before_hold: dict[Wait, int] = field(default_factory=dict)
+    needless_deletions: int = 0
+    blocked: int = 0
     sends_deletions: bool = False
     known: int = 0
     notices: list[Notice] = field(default_factory=list)
