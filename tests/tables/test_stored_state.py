@@ -39,6 +39,6 @@ def test_state_of_an_earlier_release_gets_the_fields_that_it_lacks():
     }  # fmt: skip
     state = stored_states.from_json(json.dumps(earlier))
     assert (state.folder.writer, state.folder.id, state.table.unsent_rebuild.micros, state.table.written) == ("A~1", "A:1", 5, 3)
-    assert state.is_intended and state.summary.rows_before_hold == {"pull": 0}
+    assert state.is_intended and state.summary.rows_before_hold == {"pull": 0} and state.summary.has_held_own_deletions
     assert [each.kind for each in state.summary.notices] == [Kind.ROWS, Kind.HOLD, Kind.LAYOUT]
     assert stored_states.from_json(stored_states.to_json(state)) == state

@@ -8,7 +8,6 @@ from __future__ import annotations
 from dataclasses import replace
 from functools import partial
 
-from pfspark.rules.row_decisions import Wait
 from pfspark.sync.control.holds import Holds
 from pfspark.sync.table import tasks
 from pfspark.sync.table.applying import altering, other_writers, unfit_parts, withdrawal
@@ -145,7 +144,7 @@ def _limit(plan: Plan, decisions: Decisions, holds: Holds) -> Limit:
     observed, options = plan.observed, plan.observed.options
     last = observed.state.summary if observed.state else PassSummary()
     # A call without deletions may be the only one that sends, so it leaves them to another only if one has held them.
-    has_sender = expects_deletions(observed, holds) if options.delete else Wait.SEND in holds.health.holds
+    has_sender = expects_deletions(observed, holds) if options.delete else last.has_held_own_deletions
     return Limit(
         rows=options.limit,
         rebuild=observed.rebuild,

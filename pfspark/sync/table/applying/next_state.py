@@ -106,13 +106,14 @@ def _summary(plan: Plan, decisions: Decisions, held: Held, tally: Tally, notices
     observed, totals = plan.observed, decisions.totals
     has_sent_deletions = any(each.summary.sends_deletions for each in (observed.state, observed.former_state) if each)
     rows_before_hold = _rows_before_hold(plan, held, tally)
-    needless = totals.needless_deletions + (observed.state.summary.needless_deletions if observed.state else 0)
+    last, awaits_verdict = observed.state.summary if observed.state else PassSummary(), Wait.SEND in rows_before_hold
     return PassSummary(
         options=plan.options_digest,
         searched_sets=observed.listing.digest if totals.unavailable else "",
         held=[*held.by_direction],
         rows_before_hold=rows_before_hold,
-        needless_deletions=needless if Wait.SEND in rows_before_hold else 0,
+        has_held_own_deletions=awaits_verdict and (last.has_held_own_deletions or Wait.SEND in held.by_direction),
+        needless_deletions=last.needless_deletions + totals.needless_deletions if awaits_verdict else 0,
         blocked=totals.blocked,
         sends_deletions=has_sent_deletions or observed.options.allowed_to_send is Allowed.ROWS_AND_DELETIONS,
         known=decisions.known_rows + totals.shown_edits + totals.written,

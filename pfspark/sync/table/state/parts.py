@@ -228,6 +228,7 @@ class PassSummary:
         held: The directions in which the limit holds deletions back.
         rows_before_hold: For each direction with a hold, including one that the pass has left to another call, how many rows the
             affected table had when it began, or 0 if that is unknown.
+        has_held_own_deletions: Whether a pass has begun the hold of this site's deletions. One that only receives can foresee it.
         needless_deletions: How many of the held deletions of this site other sites have made too, since the hold began.
         blocked: The number of other sites' edits that are not written, because this site has unsent edits of those rows.
         sends_deletions: Whether this or any earlier pass was allowed to send deletions.
@@ -239,6 +240,7 @@ class PassSummary:
     searched_sets: str = ""
     held: list[Wait] = field(default_factory=list)
     rows_before_hold: dict[Wait, int] = field(default_factory=dict)
+    has_held_own_deletions: bool = False
     needless_deletions: int = 0
     blocked: int = 0
     sends_deletions: bool = False

@@ -12,6 +12,7 @@ from typing import Any
 from pydantic import TypeAdapter
 
 from pfspark.model.command_lines import DECIDE
+from pfspark.rules.row_decisions import Wait
 from pfspark.sync.table.notices import Kind, Notice
 from pfspark.sync.table.state.pass_state import State
 
@@ -52,6 +53,7 @@ def _completed(stored: Mapping[str, Any]) -> dict[str, Any]:
         fields["written"] = stored["commit"]["version"]
     # For a hold whose number of rows was not stored, 0 means unknown.
     fields["rows_before_hold"] = dict.fromkeys(stored.get("held", ()), 0) | stored.get("rows_before_hold", {})
+    fields.setdefault("has_held_own_deletions", Wait.SEND in fields["rows_before_hold"])
     if stored.get("layout_version") != _LAYOUT_VERSION:
         fields["has_unsent_layout"] = stored.get("has_unsent_layout") or None
     if "notice_kinds" not in stored:
