@@ -10,6 +10,8 @@ from dataclasses import dataclass, field
 
 from deltalake import DeltaTable
 
+from pfspark.rules.row_decisions import Wait
+from pfspark.sync.control.holds import DELETION_EFFECTS
 from tests.support.schemas import Schema
 from tests.support.table_sync import FEED
 
@@ -143,14 +145,17 @@ class Story:
         self.log.append(f"{host}: {verdict}")
         self.covered[host] |= {*self.at(host)}
         self.may_return = True
-        is_replacement = "decision about" in (self.problems[host] or "")
+        problem = self.problems[host] or ""
+        is_replacement = "decision about" in problem
+        # One list can have both the other site's changes and this site's deletions, and an approval covers all of it.
+        approves_deletions = verdict == "approve" and DELETION_EFFECTS[Wait.SEND] in problem
         if is_replacement:  # a rejection sends this table to the other site, whose administrator must give way in the end
             self.last_verdict = "approve"
         if verdict == "approve" and self.rows[host] is None:
             self.may_end = True
             if self.rebuilt_at - {host}:  # that table succeeds the dropped one, as it does if the drop comes first
                 self.unapproved -= {*self.elsewhere(host)}
-        elif (verdict == "approve") != is_replacement:  # the rejection of a replacement sends this table instead
+        elif approves_deletions or (verdict == "approve") != is_replacement:  # rejecting a replacement sends this table instead
             self.released |= {*self.elsewhere(host), *FIRST_ROWS} - {*self.at(host)}
             self.unapproved -= {*self.at(host)}
 
