@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from xdist.remote import Producer
     from xdist.workermanage import WorkerController
 
-FRONT = ("sim", "hosts", "imap", "files", "tables", "lake", "documents", "query", "cli")
+FRONT = ("sim", "tables", "hosts", "imap", "files", "lake", "documents", "query", "cli")
 BACK = ("spark", "replication", "storage", "maintenance", "deployment")
 """The directories at the ends of the queue. The others are in between. Their files are quick, so the workers end together."""
 
