@@ -9,15 +9,13 @@ import pytest
 from tests.support import compute
 from tests.support.processes import environment
 
-pytestmark = pytest.mark.integration
-
 MAX_QUERIES = {"sending pass": 30, "sending round": 30, "pulling round": 40, "writing pass": 28, "idle pass": 10}
 """The limits for one changed row. Each has two to spare: a new cycle takes a commit, and a slow step another check."""
 
 
-def run_script(service, name, **env):
+def run_script(service, name):
     command = compute.command("serverless", service, Path(compute.__file__).with_name(name))
-    done = subprocess.run(command, env=environment(**env), capture_output=True, text=True)
+    done = subprocess.run(command, env=environment(), capture_output=True, text=True)
     assert done.returncode == 0, done.stderr[-5000:]
     print(done.stdout)
     return json.loads(done.stdout.splitlines()[-1])
@@ -28,21 +26,26 @@ def seen(service):
     return run_script(service, "catalog_hosts.py")
 
 
-@pytest.fixture(scope="module")
-def conflict(service):
-    return run_script(service, "catalog_hosts.py", WITH_CONFLICT="1")
+@pytest.mark.integration
+def test_table_of_a_schema_is_copied_and_updated(service):
+    seen = run_script(service, "catalog_schema.py")
+    assert seen["results"] == [{"rows_sent": 3}, {"rows_written": 3}, {"rows_sent": 1}, {"rows_written": 1}]
+    assert seen["rows"] == [[0, "old", "[1]"], [1, "new", "[1]"], [2, "old", "[1]"]]
 
 
-def test_table_is_copied_and_updated(seen):
+@pytest.mark.exhaustive
+def test_single_table_is_copied_and_updated(seen):
     assert seen["counts"] == [{"pulled": 3}, {"pushed": 3}, {"pulled": 1, "known": 2}, {"pushed": 1, "known": 2}, {"known": 3}]
     assert seen["rows"] == [[0, "old", "[1]"], [1, "new", "[1]"], [2, "old", "[1]"]]
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("step", MAX_QUERIES)
 def test_changed_row_takes_few_queries(seen, step):
     assert 0 < seen["queries"][step] <= MAX_QUERIES[step], seen["queries"]
 
 
+@pytest.mark.exhaustive
 def test_schema_is_replicated_and_an_unchanged_table_takes_one_query(seen):
     assert seen["results"] == [{"events": {"rows_sent": 2}}, {"events": {"rows_written": 2}}, {}, {}]
     assert seen["events"] == [["click", 1], ["click", 1]]
@@ -50,21 +53,21 @@ def test_schema_is_replicated_and_an_unchanged_table_takes_one_query(seen):
 
 
 @pytest.mark.exhaustive
-def test_tables_and_conflicts_are_listed_by_name(conflict):
-    assert conflict["tables"] == [[f"{conflict['schema']}.events", [], 2, 0], [f"{conflict['schema']}.products", ["id"], 3, 1]]
-    assert conflict["conflicts"] == [[0, "eu", "eu"]]
+def test_tables_and_conflicts_are_listed_by_name(seen):
+    assert seen["tables"] == [[f"{seen['schema']}.events", [], 2, 0], [f"{seen['schema']}.products", ["id"], 3, 1]]
+    assert seen["conflicts"] == [[0, "eu", "eu"]]
 
 
 @pytest.mark.exhaustive
-def test_loser_is_shown_beside_the_winner_and_kept(conflict):
-    assert conflict["settled"] == [["eu", "us", ["v"]], 1, {"products": {"rows_written": 1}}]
+def test_loser_is_shown_beside_the_winner_and_kept(seen):
+    assert seen["settled"] == [["eu", "us", ["v"]], 1, {"products": {"rows_written": 1}}]
 
 
 @pytest.mark.exhaustive
-def test_wait_reads_the_other_lake_as_a_share(conflict):
+def test_wait_reads_the_other_lake_as_a_share(seen):
     """At first, the other site excludes `events` and lacks an update of `products`."""
-    assert conflict["lacking"] == [["eu", False, False], ["eu", False, True]]
-    assert conflict["arrived"] == [[True, 0], [True, 1]]
+    assert seen["lacking"] == [["eu", False, False], ["eu", False, True]]
+    assert seen["arrived"] == [[True, 0], [True, 1]]
 
 
 @pytest.mark.exhaustive

@@ -71,28 +71,35 @@ def test_item_is_replicated(replication):
     assert (replication.module, replication.items, replication.converged) == ("pyspark.sql.connect.dataframe", ["first"], True)
 
 
+@pytest.mark.exhaustive
 @pytest.mark.data_loss
 def test_lost_message_is_backfilled(backfill):
     assert {"0x8", "0x80000004"} <= backfill.types
     assert backfill.sizes == [("missed", 6), ("next", 4)]
 
 
-def test_warm_post_runs_at_most_8_queries(replication):
-    for requests in replication.post_requests:
+@pytest.mark.exhaustive
+@pytest.mark.usefixtures("replication")
+def test_warm_post_runs_at_most_8_queries(request_counts):
+    for requests in request_counts.post_requests:
         assert 2 <= requests["ExecutePlan"] <= 8, requests
 
 
-def test_small_sending_round_runs_at_most_35_queries_and_20_other_requests(replication):
-    requests, counts = replication.round_requests, replication.round_counts
+@pytest.mark.exhaustive
+@pytest.mark.usefixtures("replication")
+def test_small_sending_round_runs_at_most_35_queries_and_20_other_requests(request_counts):
+    requests, counts = request_counts.round_requests, request_counts.round_counts
     assert counts["changes"] == 3
     assert counts["messages"] >= 2
     assert 0 < requests["ExecutePlan"] <= 35, requests
     assert requests["AnalyzePlan"] + requests["Config"] <= 20, requests
 
 
-def test_scheduled_job_that_finds_one_post_runs_at_most_45_queries(replication):
-    assert replication.job_rounds == 1
-    assert 0 < replication.job_requests["ExecutePlan"] <= 45, replication.job_requests
+@pytest.mark.exhaustive
+@pytest.mark.usefixtures("replication")
+def test_scheduled_job_that_finds_one_post_runs_at_most_45_queries(request_counts):
+    assert request_counts.job_rounds == 1
+    assert 0 < request_counts.job_requests["ExecutePlan"] <= 45, request_counts.job_requests
 
 
 def test_version_lookup_falls_back_to_plain_sql(refused_subplans):
@@ -214,10 +221,12 @@ def test_lease_keeps_a_second_sync_out(directory_pull):
     assert (directory_pull.second_sync_codes, directory_pull.counts) == ([4], {"pulled": 1})
 
 
+@pytest.mark.exhaustive
 def test_absent_mapping_reads_as_empty_and_is_not_created(mapping):
     assert (mapping.absent, mapping.created_by_queries) == ((MAPPING_COLUMNS, 0), False)
 
 
+@pytest.mark.exhaustive
 def test_mapping_queries_return_all_or_current_rows(mapping):
     current = [*KEPT, *UNUSED]
     assert mapping.rows == mapping_ids([*HIDDEN, *current, DELETED_LATER, mapping.tombstone])
@@ -227,8 +236,9 @@ def test_mapping_queries_return_all_or_current_rows(mapping):
     assert mapping.view_columns == [name for name in MAPPING_COLUMNS if name != "deleted"]
 
 
+@pytest.mark.exhaustive
 @pytest.mark.data_loss
-@pytest.mark.usefixtures("replication", "mapping", "maintenance")
+@pytest.mark.usefixtures("replication", "request_counts", "mapping", "maintenance")
 def test_backup_has_the_items_messages_pending_edits_and_mapping(backup, spark, tmp_path):
     """The posts of the counted round are in flight."""
     assert backup.directory.stat().st_mode & 0o777 == 0o700
@@ -272,6 +282,7 @@ def test_audit_finds_only_the_inconsistent_mapping_rows_and_repair_deletes_them(
     assert (audit.repairs, audit.count_after) == (["delete mapping rows"], audit.count_before)
 
 
+@pytest.mark.exhaustive
 @pytest.mark.data_loss
 def test_maintenance_purges_the_body_of_a_deleted_item(maintenance):
     purged = maintenance.bodies_before - maintenance.bodies
@@ -286,14 +297,17 @@ def test_maintenance_purges_only_the_blocks_that_no_file_needs(large_files):
     assert (large_files.before, large_files.after, large_files.body) == ("abcd", "abc", noise("abc"))
 
 
-@pytest.mark.usefixtures("replication", "backfill", "backup", "directory_pull")  # they write enough files for a compaction
+@pytest.mark.exhaustive
+@pytest.mark.usefixtures("replication", "request_counts", "backfill", "backup", "directory_pull")
 def test_tables_have_the_features_of_managed_tables(maintenance):
+    """The other features write enough files for a compaction."""
     assert {"deletionVectors", "rowTracking", "v2Checkpoint", "clustering"} <= {*maintenance.table_features}
     assert maintenance.clustering == ["hash"] and maintenance.sidecars
     assert any(commit["operationParameters"].get("auto") == "true" for commit in maintenance.history)
     assert any(int(commit["operationMetrics"].get("numTargetDeletionVectorsAdded", 0)) for commit in maintenance.history)
 
 
+@pytest.mark.exhaustive
 @pytest.mark.data_loss
 @pytest.mark.usefixtures("mapping")
 def test_maintenance_keeps_the_items_and_the_current_mapping(maintenance):

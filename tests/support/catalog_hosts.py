@@ -1,7 +1,6 @@
 """Replicate a table and a schema between two hosts whose lakes are in a catalog. `compute.py` runs this, and it prints JSON."""
 
 import json
-import os
 from datetime import timedelta
 from uuid import uuid4
 
@@ -93,5 +92,5 @@ def conflict():
     return overview
 
 
-overview = conflict() if os.environ.get("WITH_CONFLICT") else {}
+overview = conflict()
 print(json.dumps({"counts": counts, "rows": copied, "results": results, "events": events, "queries": queries, **overview}))

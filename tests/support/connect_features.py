@@ -44,13 +44,20 @@ def nonzero(counts):
 
 @feature({"/Sales": BOTH})
 def replication(story, seen):
-    """An item reaches PFS2. Then count the requests of a scheduled job, of warm posts and of a small round."""
-    lake, requests = story.lake, story.requests
+    """An item reaches PFS2."""
+    lake = story.lake
     lake.post("PFS1", "/Sales", b"first", name="first", at=story.now)
     yield After.IDLE
     items = lake.items("PFS2", "/Sales")
     seen.module, seen.items = type(items).__module__, [row["name"] for row in items.collect()]
     seen.converged = lake.status()["converged"]
+
+
+@feature({"/Sales": BOTH})
+def request_counts(story, seen):
+    """Count the requests of a scheduled job, of warm posts and of a small round."""
+    lake, requests = story.lake, story.requests
+    yield After.IDLE
 
     def post(lake, store, name):
         return requests.during(lambda: lake.post(store, "/Sales", name, name=name, at=story.now))[1]
