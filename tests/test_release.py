@@ -59,7 +59,7 @@ def test_each_test_is_in_one_shard_with_the_others_of_its_file():
     assert split(tests, 2) == [[*tests[:2], *tests[4:]], tests[2:4]]
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_run_is_resumed_and_counted(tmp_path):
     for name in "release.py", "support/journal.py", "support/scheduling.py":
         (tmp_path / "tests" / name).parent.mkdir(parents=True, exist_ok=True)

@@ -141,6 +141,7 @@ def test_concurrent_edits_transfer_only_their_blocks_and_both_survive(sites, sha
     assert sorted(body for name, body in read(shares.paris).items() if "film" in name) == sorted(versions.values())
 
 
+@pytest.mark.exhaustive
 @pytest.mark.usefixtures("no_grace")
 def test_killed_pass_and_killed_pull_resume_after_maintenance(sites, shares, spark, monkeypatch):
     def killed(host, work):

@@ -1,8 +1,7 @@
 """Three processes, one per lake, run rounds at the same time and are killed at the commit points of a round.
 
 The processes share the JVM of the test session. They commit small tables themselves, so SIGKILL also ends the commits that are in
-progress. The integration set kills them at three points, and `--exhaustive` at all. The hosts then recover in three threads,
-which need not prepare their query plans again.
+progress. The hosts then recover in three threads, which need not prepare their query plans again.
 """
 
 import shutil
@@ -129,7 +128,7 @@ def assert_recovers(sites):
         assert failed_checks(sites[host]) == set()
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 @pytest.mark.data_loss
 def test_hosts_converge_after_kills_around_the_commit_of_a_pull(sites):
     points = [("after content", 1), BEFORE_COMMIT, AFTER_COMMIT]

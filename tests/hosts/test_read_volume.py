@@ -117,6 +117,7 @@ def test_one_mail_is_replicated_without_a_scan(story):
     assert story.rows_read < MAILS  # one scan would read at least that
 
 
+@pytest.mark.exhaustive
 def test_one_mail_takes_as_few_jobs_as_in_empty_lakes(story, two_hosts, monkeypatch):
     monkeypatch.delenv(limits.CACHE_VARIABLE)
     empty = jobs_for_one_mail(two_hosts)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from datetime import timedelta
+from types import SimpleNamespace
 
 import pytest
 import tomlkit
@@ -107,10 +108,11 @@ def test_site_with_the_only_replica_is_kept(tmp_path):
     assert peers(eu) == ([], ["asia"])
 
 
-@pytest.mark.integration
-@pytest.mark.data_loss
-def test_site_is_removed_only_after_its_rows_have_arrived(spark, tmp_path):
-    with schemas(spark, tmp_path, "eu", "asia") as (eu, asia):
+@pytest.fixture(scope="module")
+def removal(spark, tmp_path_factory):
+    """EU replaces Asia with US in its file. It plans that before it has pulled Asia's last row, and applies it afterwards."""
+    root = tmp_path_factory.mktemp("removal")
+    with schemas(spark, root, "eu", "asia") as (eu, asia):
         sites = eu.sites
         asia["orders"].create(numbered(0, 2), KEYED)
         asia.replicate(), eu.replicate(), asia.replicate()
@@ -118,17 +120,28 @@ def test_site_is_removed_only_after_its_rows_have_arrived(spark, tmp_path):
         asia.replicate()
         hosts = sites.declared["hosts"]
         eu.lake.apply({"hosts": hosts | {"asia": hosts["asia"] | {"retired": True}}})
-        sites.declared = {**sites.declared, "hosts": {"eu": hosts["eu"], "us": {"lake": str(tmp_path / "us")}}}
-        kept = change_of(plan_declaration(eu.lake._context, sites.declared, prune=True), "asia")
-        assert kept.what == "stays" and "changes that no other site has" in kept.says
-
+        sites.declared = {**sites.declared, "hosts": {"eu": hosts["eu"], "us": {"lake": str(root / "us")}}}
+        planned = change_of(plan_declaration(eu.lake._context, sites.declared, prune=True), "asia")
         eu.replicate()
-        assert change_of(eu.lake.apply(sites.declared, prune=True), "asia").what == "remove"
-        sites.init("us")
-        settle(eu, us := Schema(sites, "us"))
-        assert us["orders"].values() == {0: "old", 1: "old", 7: "last"} and eu.problems == us.problems == {}
-        assert [each["site"] for each in eu.lake.wait_for_tables(at_most=timedelta(0))] == ["us"]
-        for site in (eu, us):
-            [status] = status_records(site.lake._context)
-            assert status["equal"] and [peer["error"] for peer in status["peers"]] == [None]
-            assert [*assert_shows_itself(site.lake)["hosts"]] == ["eu", "us"]
+        yield SimpleNamespace(eu=eu, planned=planned, applied=change_of(eu.lake.apply(sites.declared, prune=True), "asia"))
+
+
+@pytest.mark.integration
+@pytest.mark.data_loss
+def test_site_is_removed_only_after_its_rows_have_arrived(removal):
+    assert removal.planned.what == "stays" and "changes that no other site has" in removal.planned.says
+    assert removal.applied.what == "remove" and removal.eu["orders"].values() == {0: "old", 1: "old", 7: "last"}
+
+
+@pytest.mark.exhaustive
+@pytest.mark.data_loss
+def test_new_site_gets_the_rows_of_a_removed_one(removal):
+    eu = removal.eu
+    eu.sites.init("us")
+    settle(eu, us := Schema(eu.sites, "us"))
+    assert us["orders"].values() == {0: "old", 1: "old", 7: "last"} and eu.problems == us.problems == {}
+    assert [each["site"] for each in eu.lake.wait_for_tables(at_most=timedelta(0))] == ["us"]
+    for site in (eu, us):
+        [status] = status_records(site.lake._context)
+        assert status["equal"] and [peer["error"] for peer in status["peers"]] == [None]
+        assert [*assert_shows_itself(site.lake)["hosts"]] == ["eu", "us"]

@@ -88,6 +88,7 @@ def test_false_report_after_later_rounds_starts_new_incarnations(lake: Lake) -> 
     lake.close()
 
 
+@pytest.mark.exhaustive
 def test_altered_ledger_is_detected(lake: Lake) -> None:
     """There is no repair: every ledger row is needed, and none can be derived from another."""
     lake._context.tables.spark.sql(f"UPDATE delta.`{lake._context.where}/rounds` SET writer = 'somebody' WHERE round = 3")

@@ -131,6 +131,7 @@ def test_since_returns_what_changed_at_the_store(history: History, folder: str, 
     assert all(row["deleted"] == (row["body"] is None) and row["path"] == folder for row in items)
 
 
+@pytest.mark.exhaustive
 @pytest.mark.data_loss
 @pytest.mark.parametrize(
     "stages",

@@ -39,6 +39,7 @@ from pfspark.storage.rounds.ledger import LEDGER
 from pfspark.storage.sidecars.sidecar_files import WRITER_LOCK
 from pfspark.storage.tables import Tables
 from tests.support.lakes import DAY, LakeCopier
+from tests.support.selection import only
 
 QUARTER = timedelta(minutes=15)
 DAWN = datetime.fromisoformat(f"{DAY}06:00:00Z")
@@ -78,7 +79,7 @@ def tables(spark: SparkSession, tmp_path_factory: pytest.TempPathFactory) -> Tab
 
 @pytest.mark.data_loss
 @pytest.mark.integration
-@pytest.mark.parametrize("name", sorted(TABLES.keys() - {LEDGER}))
+@pytest.mark.parametrize("name", only("changes", "content", "edits", "state", among=sorted(TABLES.keys() - {LEDGER})))
 def test_spark_and_delta_rs_read_each_others_writes(tables: Tables, name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """Also after compaction. Spark gets the rows by the path for large inputs; other tests cover small inputs."""
     monkeypatch.setattr(limits, "MAX_ROWS", 3)

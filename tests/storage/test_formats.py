@@ -130,7 +130,7 @@ def test_migration_survives_kills(spark: SparkSession, tmp_path: Path, format: i
         assert [*lake.audit(last)][-1] == certificate | {"lake": lake._context.where}
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_migration_replaces_half_created_tables_and_inherits_retention(spark: SparkSession, tmp_path: Path) -> None:
     path, retention = golden_lake(3, tmp_path), dict.fromkeys(table_creation.RETENTION, "interval 2400 hours")
     DeltaTable(path / "rounds").alter.set_table_properties(retention)

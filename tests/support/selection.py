@@ -13,11 +13,11 @@ COLLECTED = pytest.StashKey[list[pytest.Item]]()
 """All collected tests, including the deselected ones."""
 
 
-def only(regular: object, *, among: Iterable[object]) -> list[object]:
-    """Return test parameters of which all but one require `--exhaustive`."""
+def only(*regular: object, among: Iterable[object]) -> list[object]:
+    """Return test parameters of which all but the regular ones require `--exhaustive`."""
     values = list(among)
-    assert regular in values
-    return [pytest.param(value, marks=() if value == regular else pytest.mark.exhaustive) for value in values]
+    assert all(each in values for each in regular)
+    return [pytest.param(value, marks=() if value in regular else pytest.mark.exhaustive) for value in values]
 
 
 def is_selected(item: pytest.Item) -> bool:

@@ -65,9 +65,8 @@ def test_feed_that_lacks_a_change_is_noticed_by_the_row_count(pair, caplog):
     assert "it has 8 rows, but the replicated rows and its change feed imply 9" in caplog.text
 
 
-@pytest.mark.parametrize(
-    "key", [pytest.param("id", marks=pytest.mark.integration), pytest.param("id region", marks=pytest.mark.exhaustive)]
-)
+@pytest.mark.exhaustive
+@pytest.mark.parametrize("key", ["id", "id region"])
 def test_what_the_own_write_has_altered_is_never_sent(copies, key, monkeypatch):
     """Without the check that precedes a write, an update alters its row, and another one in the same file. The pass is killed."""
     a, b = copies[0].in_new_folder("regions", "AB")

@@ -360,7 +360,7 @@ def test_batches_of_a_rolling_log_have_at_most_about_twice_its_rows(hosts, delet
         assert_verified(eu, us)
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 @pytest.mark.data_loss
 def test_rebuild_is_sent_in_full_if_another_site_has_pruned_the_rows_that_it_inherits(hosts):
     """During an outage, EU sends its rebuild as a difference to rows, one of which US deletes and erases."""
@@ -377,9 +377,9 @@ def test_rebuild_is_sent_in_full_if_another_site_has_pruned_the_rows_that_it_inh
         assert us["t"].rows() == eu["t"].rows() and len(us["t"].rows()) == 41
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 @pytest.mark.data_loss
-@pytest.mark.parametrize("key", [pytest.param("id", marks=pytest.mark.exhaustive), False])
+@pytest.mark.parametrize("key", ["id", False])
 def test_rejoined_site_does_not_bring_an_erased_row_back(hosts, key):
     """The history of US's table shows that its users have not written the row, so it does not return as a conflict either."""
     eu, us = hosts
@@ -396,7 +396,7 @@ def test_rejoined_site_does_not_bring_an_erased_row_back(hosts, key):
         assert eu["t"].conflicts() == [] and rows_in_batches(eu) == 39
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 @pytest.mark.data_loss
 def test_equal_rows_of_two_sites_stay_distinct_after_an_unrecorded_pass_was_pruned(hosts, monkeypatch):
     eu, us = hosts

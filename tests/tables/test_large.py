@@ -117,8 +117,8 @@ def test_keys_of_a_base_conflict_move_and_get_records_once_it_is_replaced(copies
     assert a.lake.sql("SELECT * FROM table_records WHERE pair LIKE '%/base'").count() == 0
 
 
-@pytest.mark.integration
-@pytest.mark.parametrize("key", ["id", pytest.param(False, marks=pytest.mark.exhaustive)])
+@pytest.mark.exhaustive
+@pytest.mark.parametrize("key", ["id", False])
 def test_first_copy_of_another_site_does_not_replace_the_base(copies, decoded, key, monkeypatch):
     """Only versions that are too many for the driver are taken for a first copy."""
     a, b = copies[0].in_new_folder("large", "AB")

@@ -161,7 +161,7 @@ def test_first_default_adds_no_feature_to_the_copy(hosts, mend):
     assert of_columns(us["t"], "CURRENT_DEFAULT") == {"v": "'new'"}
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_rebuild_shortens_no_retention_and_a_reserved_name_gets_no_feed(hosts):
     eu, us = hosts
 

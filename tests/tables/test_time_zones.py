@@ -64,7 +64,7 @@ def test_zoneless_partition_is_found_in_a_later_commit_and_in_a_checkpoint(spark
     assert_equal_without_problems(eu, us)
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_later_row_that_a_generated_column_refuses_arrives(hosts, caplog):
     eu, us = hosts
     define(eu["t"], DATED), insert(eu["t"], 1, NOON)

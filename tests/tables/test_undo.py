@@ -27,7 +27,7 @@ def hold_deletions_at_the_copy(eu, us, *names):
     assert us.held().keys() == {*names}
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_rows_without_a_key_that_return_end_the_hold_of_their_deletion(hosts):
     eu, us = hosts
     hold_deletions_at_the_copy(eu, us, "inserted")

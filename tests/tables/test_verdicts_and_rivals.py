@@ -93,6 +93,7 @@ def test_rejection_undoes_only_the_listed_overwrite(hosts, properties):
     assert us["deleted_since"].rows() == before
 
 
+@pytest.mark.exhaustive
 def test_replacement_keeps_rows_whose_deletion_is_held(hosts):
     """EU deletes the rows in two calls, each within the limit. The way of the rebuild does not matter."""
     eu, us = hosts
@@ -151,6 +152,7 @@ def send_rival_overwrites(eu, us, names):
             site.replicate(**LIMIT)
 
 
+@pytest.mark.exhaustive
 def test_rejection_of_the_later_of_two_sent_overwrites_leaves_the_earlier(hosts):
     """EU's overwrite has also removed `q`, which US had added to `edited`. It has never seen `z`, which therefore returns."""
     eu, us = hosts
