@@ -37,9 +37,19 @@ Simulate an outage without modifying the lake:
 See `pfspark docs python-api` and `pfspark.lake.Lake` for the API, and `pfspark --help` for the commands.
 """
 
+import warnings
 from typing import TYPE_CHECKING
 
 __all__ = ["Lake", "cnset", "cntext", "errors"]
+
+# PySpark checks the version of pandas in `lit`, `udf`, `mapInArrow` and its Spark Connect client, although pfspark passes it no
+# pandas data. The modules that convert a user's pandas data still warn.
+warnings.filterwarnings(
+    "ignore",
+    "PySpark does not yet fully support pandas",
+    FutureWarning,
+    r"pyspark\.(testing\.utils|sql\.(udf|pandas\.functions|connect\.(udf|utils)))$",
+)
 
 if TYPE_CHECKING:
     from pfspark import cnset, cntext, errors

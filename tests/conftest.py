@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import gc
 import signal
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -15,6 +16,7 @@ from pfspark.spark import session
 from pfspark.spark.execution import prepared, scheduler
 from pfspark.storage.delta import delta_rs
 from tests.support.connect import server, service
+from tests.support.cpu_time import CpuTimes
 from tests.support.decoded_files import remember_decoded_files
 from tests.support.hadoop_settings import trim_hadoop_configuration
 from tests.support.inline_tasks import run_tasks_inline
@@ -103,7 +105,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     group.addoption("--require-guards", action="store_true", help="fail a data_loss test that would be skipped")
     group.addoption("--timeline", action="store_true", help="print failures at once, and the time and rounds of each file")
     group.addoption("--only", type=Path, help="run only the selected tests whose node IDs are the lines of this file")
-    group.addoption("--journal", type=Path, help="append the outcome of each test to this file, as a line of JSON")
+    group.addoption("--journal", type=Path, help="append the outcome and CPU time of each test to this file, as a line of JSON")
     group.addoption("--s3", action="store_true", help="also run the tests that start an S3 server on loopback")
     group.addoption("--older-spark", action="store_true", help="also run the tests that install Spark 4.0 and 4.1")
     group.addoption(
@@ -123,6 +125,8 @@ def pytest_configure(config: pytest.Config) -> None:
     """Apply the options, and restore Ctrl-C, which xdist workers and their subprocesses would otherwise ignore."""
     if config.option.campaign_orgs is None:
         config.option.campaign_orgs = 100 if config.getoption("--exhaustive") else 50
+    if sys.platform == "linux" and (config.getoption("--timeline") or config.getoption("--journal")):
+        config.pluginmanager.register(CpuTimes())
     if config.getoption("--timeline"):
         config.pluginmanager.register(Timeline(config))
     if config.getoption("--journal") and not hasattr(config, "workerinput"):

@@ -59,8 +59,8 @@ def test_only_extras_require_spark(wheel: Path) -> None:
     """A cluster provides its own Spark. The extras pin an exact version."""
     metadata = zipfile.ZipFile(wheel).read("pfspark-0.4.0.dist-info/METADATA").decode()
     required = re.findall(r"^Requires-Dist: (.*spark.*)$", metadata, re.MULTILINE)
-    local = ("delta-spark==4.4.0", "pyspark==4.2.0")
-    for_tests = (*local, "pyspark[connect]==4.2.0")
+    local = ("delta-spark==4.5.0", "pyspark==4.3.0")
+    for_tests = (*local, "pyspark[connect]==4.3.0")
     extras = {"local": local, "test": for_tests}
     assert required == [f"{package}; extra == '{extra}'" for extra, packages in extras.items() for package in packages]
 

@@ -21,7 +21,7 @@ POOL = "pfspark"
 APPLICATION = str(Path(__file__).absolute().with_name("submit.py"))
 RESULTS = "/srv/pfspark/run_results.json"
 SESSION = {
-    "spark.jars.packages": "io.delta:delta-spark_4.2_2.13:4.4.0",
+    "spark.jars.packages": "io.delta:delta-spark_4.3_2.13:4.5.0",
     "spark.sql.extensions": "io.delta.sql.DeltaSparkSessionExtension",
     "spark.sql.catalog.spark_catalog": "org.apache.spark.sql.delta.catalog.DeltaCatalog",
     "spark.sql.session.timeZone": "UTC",

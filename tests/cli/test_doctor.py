@@ -25,7 +25,7 @@ def test_healthy_machine_passes_all_checks(spark: SparkSession, tmp_path: Path, 
         "Python", "Spark", "Java", "Delta's jars", "local Maven folder", "class archive", "session", "Delta",
     ]  # fmt: skip
     assert [check for check in checks if check.name != "class archive" and (not check.ok or check.todo)] == []
-    assert checks[1].saw.startswith("pyspark 4.2.0, delta-spark 4.4.0")
+    assert checks[1].saw.startswith("pyspark 4.3.0, delta-spark 4.5.0")
 
 
 @pytest.mark.exhaustive
@@ -46,7 +46,7 @@ def test_lake_check_reports_last_round_or_missing_ledger(new_lake_path: Path, sp
 
 @pytest.mark.exhaustive
 def test_pom_without_jar_is_reported(spark: SparkSession, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    pom = tmp_path / ".m2/repository/io/delta/delta-storage/4.4.0/delta-storage-4.4.0.pom"
+    pom = tmp_path / ".m2/repository/io/delta/delta-storage/4.5.0/delta-storage-4.5.0.pom"
     pom.parent.mkdir(parents=True)
     pom.touch()
     monkeypatch.setenv("HOME", str(tmp_path))
@@ -60,7 +60,7 @@ def test_missing_jars_are_not_a_failure(spark: SparkSession, tmp_path: Path, mon
     monkeypatch.setenv("PFSPARK_JARS", str(tmp_path))
     checks = by_name()["Delta's jars"]
     assert checks.ok is None
-    assert "delta-storage-4.4.0.jar" in checks.saw
+    assert "delta-storage-4.5.0.jar" in checks.saw
 
 
 @pytest.mark.exhaustive

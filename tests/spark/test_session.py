@@ -37,6 +37,7 @@ from pfspark.spark.runtime import installation, temp_dirs, tuning
 from pfspark.spark.runtime.jvm_lookups import cache_lookups_in_own_threads
 from pfspark.spark.scratch.spill import FILE_MATERIALIZER
 from tests.support.processes import DELTA, TEST_HEAP, environment, kill, python, start_python, with_delta
+from tests.support.spark_env import part_of_env
 
 pytestmark = pytest.mark.integration
 
@@ -69,7 +70,7 @@ def test_temporary_files_of_spark_are_private(spark: SparkSession, tmp_path: Pat
 
 def test_port_of_spark_requires_the_secret(spark: SparkSession) -> None:
     package, port = spark._jvm.org.apache.spark, int(spark.conf.get("spark.driver.port"))
-    running, nothing = package.SparkEnv.get(), spark._jvm.scala.Option.empty()
+    running = part_of_env(spark, "conf", "SparkConf"), part_of_env(spark, "securityManager", "SecurityManager")
 
     def look_up_endpoint(conf, security):
         client = package.rpc.RpcEnv.create("test", "127.0.0.1", 0, conf, security, True)
@@ -78,10 +79,10 @@ def test_port_of_spark_requires_the_secret(spark: SparkSession) -> None:
         finally:
             client.shutdown()
 
-    assert look_up_endpoint(running.conf(), running.securityManager()) == "HeartbeatReceiver"
+    assert look_up_endpoint(*running) == "HeartbeatReceiver"
     # These are the settings that a later session of the user would get.
     defaults = package.SparkConf()
-    anonymous = package.SecurityManager(defaults, nothing, None)
+    anonymous = package.SecurityManager(defaults, spark._jvm.scala.Option.empty(), None)
     with pytest.raises((Py4JJavaError, PySparkException), match="Expected SaslMessage"):
         look_up_endpoint(defaults, anonymous)
 
@@ -315,9 +316,11 @@ def test_old_generation_holds_a_large_sort_and_the_prepared_plans(tmp_path: Path
     script = """
 from pfspark.spark.execution.prepared import CAPACITY
 from pfspark.spark.session import open_session
-jvm = open_session()._jvm
+from tests.support.spark_env import part_of_env
+spark = open_session()
+jvm = spark._jvm
 print(CAPACITY * (2 << 20))  # the tests' own session raises the capacity
-print(jvm.org.apache.spark.SparkEnv.get().memoryManager().maxOnHeapStorageMemory())
+print(part_of_env(spark, "memoryManager", "memory.MemoryManager").maxOnHeapStorageMemory())
 # The pools' own class is not public. The largest pool is the old generation.
 usage = jvm.java.lang.Class.forName("java.lang.management.MemoryPoolMXBean").getMethod("getUsage", None)
 print(max(usage.invoke(pool, None).getMax() for pool in jvm.java.lang.management.ManagementFactory.getMemoryPoolMXBeans()))
@@ -478,7 +481,7 @@ def test_existing_jars_are_not_fetched(jar_dir: Path, tmp_path: Path, monkeypatc
 @pytest.mark.parametrize(
     ("spark", "delta", "jar"),
     [
-        ("4.2.0", "4.4.0", "delta-spark_4.2_2.13-4.4.0.jar"),
+        ("4.3.0", "4.5.0", "delta-spark_4.3_2.13-4.5.0.jar"),
         ("4.1.0", "4.1.0", "delta-spark_4.1_2.13-4.1.0.jar"),
         ("4.0.1", "4.0.1", "delta-spark_2.13-4.0.1.jar"),
     ],
@@ -494,9 +497,9 @@ def test_failed_jar_download_is_reported(tmp_path: Path, monkeypatch: pytest.Mon
     monkeypatch.setenv("PFSPARK_JARS", str(tmp_path / "jars"))
     with pytest.raises(SparkStartError) as refusal:
         installation.delta_jars(installation.find_java().path)
-    assert "Could not download delta-spark_4.2_2.13-4.4.0.jar" in str(refusal.value)
+    assert "Could not download delta-spark_4.3_2.13-4.5.0.jar" in str(refusal.value)
     assert f"put the file into {tmp_path / 'jars'}" in str(refusal.value)
-    assert "io.delta#delta-spark_4.2_2.13;4.4.0: not found" in str(refusal.value)
+    assert "io.delta#delta-spark_4.3_2.13;4.5.0: not found" in str(refusal.value)
     assert os.listdir(tmp_path / "jars") == []
 
 

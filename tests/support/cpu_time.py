@@ -12,6 +12,8 @@ from contextlib import suppress
 from functools import cache
 from pathlib import Path
 
+import pytest
+
 INTERVAL_S = 0.25
 """The most time that is missed of a process that ends while it is busy. Spark ends only idle workers."""
 
@@ -50,3 +52,23 @@ _sampler = cache(_Sampler)
 def cpu_seconds() -> float:
     """Return a counter of user and system time. Only the difference between two calls has a meaning."""
     return _sampler().sample()
+
+
+class CpuTimes:
+    """The plugin that adds to the last report of each test the CPU time that its worker has used since the previous test."""
+
+    def __init__(self) -> None:
+        self._counted = 0.0
+
+    @pytest.hookimpl(wrapper=True)
+    def pytest_runtest_makereport(self):
+        report = yield
+        if report.when == "teardown":
+            previous, self._counted = self._counted, cpu_seconds()
+            report.cpu_seconds = self._counted - previous
+        return report
+
+
+def cpu_seconds_of(report: pytest.TestReport) -> float:
+    """Return the time that `CpuTimes` has added to a report, or 0."""
+    return getattr(report, "cpu_seconds", 0)

@@ -18,6 +18,7 @@ from pfspark.spark.execution.plan_reuse import FAILURES
 from pfspark.spark.execution.prepared import PlanCache
 from pfspark.spark.execution.repeatable_query import QueryFactory, RddQuery
 from pfspark.spark.graph.step import Step
+from tests.support.spark_env import part_of_env
 
 PYTHON_OPERATORS = re.compile("Python|InArrow|InPandas")
 JOB_PROPERTIES = ("spark.job.tags", "spark.jobGroup.id")
@@ -43,8 +44,10 @@ def run_tasks_inline(monkeypatch, spark):
     prepare, without_shuffles, collect = QueryFactory.prepare, QueryFactory._without_shuffles, PlanCache.collect
     can_share_job = PlanCache.can_share_job
     context, package = spark.sparkContext._jsc.sc(), spark._jvm.org.apache.spark
-    memory_manager, metrics_system = context.env().memoryManager(), context.env().metricsSystem()
+    memory_manager = part_of_env(spark, "memoryManager", "memory.MemoryManager")
+    metrics_system = part_of_env(spark, "metricsSystem", "metrics.MetricsSystem")
     current = getattr(getattr(package, "TaskContext$"), "MODULE$")
+    one_cpu = spark._jvm.scala.math.BigDecimal.decimal(1)
     no_resources, no_error = spark._jvm.PythonUtils.toScalaMap({}), spark._jvm.scala.Option.empty()
     as_java, iterables = spark._jvm.scala.jdk.javaapi.CollectionConverters.asJava, spark._jvm.com.google.common.collect.Iterables
     identity, sort_class = getattr(spark._jvm.scala.Predef, "$conforms")(), package.sql.execution.SortExec._java_lang_class
@@ -67,7 +70,7 @@ def run_tasks_inline(monkeypatch, spark):
     def run(rdd, partition, settings, schema, setters):
         memory = package.memory.TaskMemoryManager(memory_manager, attempt := next(_ATTEMPTS))
         metrics = package.executor.TaskMetrics.empty()
-        task = package.TaskContextImpl(0, 0, 0, attempt, 0, 1, memory, settings, metrics_system, metrics, 1, no_resources)
+        task = package.TaskContextImpl(0, 0, 0, attempt, 0, 1, memory, settings, metrics_system, metrics, one_cpu, no_resources)
         current.setTaskContext(task)
         try:
             batches = rdd.iterator(partition, task).toVector()

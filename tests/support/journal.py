@@ -10,15 +10,21 @@ from typing import NamedTuple
 
 import pytest
 
+from tests.support.cpu_time import cpu_seconds_of
+
 SUFFIX = ".jsonl"
 
 
 class Entry(NamedTuple):
-    """A test that has ended. `outcome` is `passed`, `failed` or `skipped`, and `detail` has the failure or the reason."""
+    """A test that has ended. `outcome` is `passed`, `failed` or `skipped`, and `detail` has the failure or the reason.
+
+    Both times include the fixtures that the test was the first to use. `cpu_seconds` also counts the JVMs and other processes.
+    """
 
     test: str
     outcome: str
     seconds: float
+    cpu_seconds: float
     detail: str
 
 
@@ -46,6 +52,7 @@ class Journal:
             return
         reports = self._reports.pop(report.nodeid)
         worst = min(reports, key=lambda each: ("failed", "skipped", "passed").index(each.outcome))
-        entry = Entry(report.nodeid, worst.outcome, sum(each.duration for each in reports), worst.longreprtext)
+        seconds = sum(each.duration for each in reports)
+        entry = Entry(report.nodeid, worst.outcome, seconds, cpu_seconds_of(report), worst.longreprtext)
         with self._file.open("a") as journal:
             print(json.dumps(entry._asdict()), file=journal)

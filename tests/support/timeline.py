@@ -11,12 +11,14 @@ from dataclasses import dataclass
 import pytest
 
 from pfspark.replication import advance
+from tests.support.cpu_time import cpu_seconds_of
 
 
 @dataclass
 class FileCost:
     file: str
     seconds: float = 0
+    cpu_seconds: float = 0
     rounds: int = 0
 
 
@@ -48,6 +50,7 @@ class Timeline:
             self._print_cost(self._current.pop(worker))
         cost = self._current.setdefault(worker, FileCost(file))
         cost.seconds += report.duration
+        cost.cpu_seconds += cpu_seconds_of(report)
         cost.rounds += getattr(report, "rounds", 0)  # xdist makes the report of a crashed worker
         if report.failed:
             self._print(f"FAILED {report.nodeid}\n{report.longreprtext[-1500:]}")
@@ -58,7 +61,7 @@ class Timeline:
 
     def _print_cost(self, cost: FileCost) -> None:
         if cost.seconds >= 5:
-            self._print(f"{cost.file}: {cost.seconds:.0f} s, {cost.rounds} rounds")
+            self._print(f"{cost.file}: {cost.seconds:.0f} s, {cost.cpu_seconds:.0f} CPU s, {cost.rounds} rounds")
 
     def _print(self, text: str) -> None:
         if not hasattr(self._config, "workerinput"):

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from pyspark.sql import SparkSession
 
 SETTING = "spark.pfspark.planReuse.enabled"
-SPARK_VERSIONS = ("4.0", "4.1", "4.2")
+SPARK_VERSIONS = ("4.0", "4.1", "4.2", "4.3")
 """The versions of Apache Spark on which plan reuse is tested."""
 
 _CONNECT_SETTINGS: WeakKeyDictionary[SparkSession, bool | None] = WeakKeyDictionary()
