@@ -47,7 +47,6 @@ def run_tasks_inline(monkeypatch, spark):
     memory_manager = part_of_env(spark, "memoryManager", "memory.MemoryManager")
     metrics_system = part_of_env(spark, "metricsSystem", "metrics.MetricsSystem")
     current = getattr(getattr(package, "TaskContext$"), "MODULE$")
-    one_cpu = spark._jvm.scala.math.BigDecimal.decimal(1)
     no_resources, no_error = spark._jvm.PythonUtils.toScalaMap({}), spark._jvm.scala.Option.empty()
     as_java, iterables = spark._jvm.scala.jdk.javaapi.CollectionConverters.asJava, spark._jvm.com.google.common.collect.Iterables
     identity, sort_class = getattr(spark._jvm.scala.Predef, "$conforms")(), package.sql.execution.SortExec._java_lang_class
@@ -70,7 +69,8 @@ def run_tasks_inline(monkeypatch, spark):
     def run(rdd, partition, settings, schema, setters):
         memory = package.memory.TaskMemoryManager(memory_manager, attempt := next(_ATTEMPTS))
         metrics = package.executor.TaskMetrics.empty()
-        task = package.TaskContextImpl(0, 0, 0, attempt, 0, 1, memory, settings, metrics_system, metrics, one_cpu, no_resources)
+        cpus = None  # Py4J cannot pass a Scala BigDecimal, and only Python operators read it
+        task = package.TaskContextImpl(0, 0, 0, attempt, 0, 1, memory, settings, metrics_system, metrics, cpus, no_resources)
         current.setTaskContext(task)
         try:
             batches = rdd.iterator(partition, task).toVector()
