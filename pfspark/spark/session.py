@@ -249,6 +249,7 @@ def _settings(temp_dir: Path, jars: list[Path], *, small: bool, lasting: bool, m
         ),
         "spark.driver.bindAddress": "127.0.0.1",
         # Not `spark.jars`: Spark loads those with a custom class loader, whose classes the JVM does not archive.
+        # `user_settings.combine` moves them there if they must see the user's JARs.
         "spark.driver.extraClassPath": os.pathsep.join(map(str, jars)),
         "spark.driver.host": "127.0.0.1",
         "spark.driver.memory": memory,
@@ -337,7 +338,8 @@ def _start(settings: dict[str, str], local_dirs: str | None, log: Path) -> Spark
     os.environ["SPARK_LOCAL_IP"] = "127.0.0.1"
     for name in LOGGERS:
         PySparkLogger.getLogger(name).disabled = True
-    conf = SparkConf().setAll(list(settings.items()))
+    # `spark-submit` adds the JARs of packages to the list of JARs, which a value here would replace.
+    conf = SparkConf().setAll([each for each in settings.items() if each[0] != user_settings.JARS])
     try:
         # Defer interrupts: the JVM exits with its parent only once it is watching its standard input. If the parent exits
         # earlier, the JVM cannot report its port and stays alive forever.

@@ -9,7 +9,7 @@ import pytest
 from pfspark.errors import SparkStartError
 from pfspark.spark import session
 from pfspark.spark.runtime import user_settings
-from pfspark.spark.runtime.user_settings import CATALOG, CLASS_PATH, EXTENSIONS, FILE_LOG_STORE, JAVA_OPTIONS, MEMORY
+from pfspark.spark.runtime.user_settings import CATALOG, CLASS_PATH, EXTENSIONS, FILE_LOG_STORE, JARS, JAVA_OPTIONS, MEMORY
 from tests.support.processes import python
 
 WAREHOUSE = "spark.sql.warehouse.dir"
@@ -66,6 +66,22 @@ def test_lists_are_joined_and_conflicts_avoided(own):
     assert (combined[EXTENSIONS], combined[CLASS_PATH]) == (f"a.B,{own[EXTENSIONS]}", f"a.jar{os.pathsep}{own[CLASS_PATH]}")
     assert {*combined[JAVA_OPTIONS].split()} ^ {*own[JAVA_OPTIONS].split()} == {"-XX:+UseG1GC", "-XX:+UseParallelGC"}
     assert FILE_LOG_STORE not in combined
+
+
+@pytest.mark.parametrize(
+    ("arguments", "theirs"),
+    [
+        ("--packages a:b:1", ""),
+        ("--conf spark.jars.packages=a:b:1", ""),
+        ("--jars a.jar", "a.jar,"),
+        ("-c spark.jars=a.jar", "a.jar,"),
+    ],
+)
+def test_delta_shares_the_class_loader_of_the_users_jars(own, read, tmp_path, arguments, theirs):
+    """Otherwise it cannot commit with an S3 connector among them."""
+    combined = user_settings.combine(own, read(arguments))
+    assert (combined[CLASS_PATH], combined[JARS]) == ("", theirs + (tmp_path / "delta.jar").as_uri())
+    assert shlex.split(user_settings.submit_arguments(combined))[-3:] == ["--jars", combined[JARS], "pyspark-shell"]
 
 
 SCRIPT = """

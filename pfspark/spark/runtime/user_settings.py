@@ -19,13 +19,16 @@ logger = logging.getLogger(__name__)
 SUBMIT_VARIABLE = "PYSPARK_SUBMIT_ARGS"
 CLASS_PATH, JAVA_OPTIONS = "spark.driver.extraClassPath", "spark.driver.extraJavaOptions"
 MEMORY, EXTENSIONS, CATALOG = "spark.driver.memory", "spark.sql.extensions", "spark.sql.catalog.spark_catalog"
+JARS, PACKAGES = "spark.jars", "spark.jars.packages"
 FILE_LOG_STORE = "spark.delta.logStore.file.impl"
 
 _OPTIONS = {
     "--driver-class-path": CLASS_PATH,
     "--driver-java-options": JAVA_OPTIONS,
     "--driver-memory": MEMORY,
+    "--jars": JARS,
     "--master": "spark.master",
+    "--packages": PACKAGES,
 }
 """The options of `spark-submit` that stand for a setting, and take precedence over its `--conf`."""
 _DEFAULTS = {
@@ -72,7 +75,12 @@ def combine(own: Mapping[str, str], user: Mapping[str, str]) -> dict[str, str]:
         )
     if "spark.delta.logStore.class" in user and FILE_LOG_STORE not in user:  # Delta refuses to have both
         del settings[FILE_LOG_STORE]
-    for key, separator in ((CLASS_PATH, os.pathsep), (EXTENSIONS, ",")):
+    lists = [(CLASS_PATH, os.pathsep), (EXTENSIONS, ",")]
+    if user.get(JARS) or user.get(PACKAGES):
+        # These may hold the S3 connector. Delta must see its classes to commit, and from the class path it would not.
+        own = {**own, CLASS_PATH: "", JARS: ",".join(Path(each).as_uri() for each in own[CLASS_PATH].split(os.pathsep))}
+        lists.append((JARS, ","))
+    for key, separator in lists:
         entries = (each.strip() for value in (user.get(key, ""), own[key]) for each in value.split(separator))
         settings[key] = separator.join(dict.fromkeys(filter(None, entries)))
     options, user_options = own[JAVA_OPTIONS], user.get(JAVA_OPTIONS, "")
@@ -84,7 +92,8 @@ def combine(own: Mapping[str, str], user: Mapping[str, str]) -> dict[str, str]:
 def submit_arguments(settings: Mapping[str, str]) -> str:
     """Return `PYSPARK_SUBMIT_ARGS` with the lists of `combine` as its last options, which replace the user's."""
     *options, application = _arguments()
-    lists = ("--driver-class-path", settings[CLASS_PATH], "--driver-java-options", settings[JAVA_OPTIONS])
+    joined = {option: settings.get(key) for option, key in _OPTIONS.items() if key in (CLASS_PATH, JAVA_OPTIONS, JARS)}
+    lists = [each for option, value in joined.items() if value for each in (option, value)]
     return shlex.join([*options, *lists, application])
 
 
