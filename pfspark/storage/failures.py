@@ -50,6 +50,7 @@ _JVM_EXITED = "The JVM exited"
 _DISK_FULL = re.compile(r"No space left on device|Disk quota exceeded")
 _NOT_FOUND = re.compile(r"NOT_FOUND|MISSING|DOES_NOT_EXIST|NOT_A_DELTA_TABLE|SINGLE_PART_NAMESPACE")
 _CONFLICT = re.compile(r"DELTA_CONCURRENT_|io\.delta\.exceptions\.Concurrent")
+_UNKNOWN_OUTCOME = "Unknown outcome of conditional S3 write"
 _CATALOG_MANAGED = re.compile(r"DELTA_UNSUPPORTED_(?:CATALOG_MANAGED_TABLE_OPERATION|VACUUM_ON_MANAGED_TABLE)")
 _JVM_EXCEPTION = re.compile(r"(?<=: )(?:\w+\.)+\w*(?:Exception|Error): .+")
 _WORKER_EXCEPTION = re.compile(r'(?m)^  File ".*\n(?:  .*\n)*([\w.]+(?::.*)?)$')
@@ -225,9 +226,9 @@ def read_cause(error: BaseException) -> str:
 
 def write_error(where: str, name: str, error: Exception) -> LakeError:
     """Return the error for a table that cannot be written."""
+    outcome = "may have been committed, so check that first" if _UNKNOWN_OUTCOME in _message(error) else "was not committed"
     return LakeError(
-        f"Table `{name}` in {where} could not be written: {short_cause(error)}. The write was not committed. "
-        "Fix the cause and try again."
+        f"Table `{name}` in {where} could not be written: {short_cause(error)}. The write {outcome}. Fix the cause and try again."
     )
 
 

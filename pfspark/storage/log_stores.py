@@ -1,7 +1,7 @@
 """Whether a session's log store keeps the commits of several Spark drivers apart, and the declaration that there is only one.
 
-On S3, each log store in Delta's own JAR looks for a version's file and then writes it, so the later of two drivers replaces the
-commit of the earlier one. No setting of the S3A connector makes that write conditional.
+On S3, the log stores in Delta's own JAR do not coordinate drivers. All but one look for a version's file and then write it, so
+the later of two drivers replaces the commit of the earlier one. For the exception, see `conditional_commits`.
 """
 
 from __future__ import annotations
@@ -22,11 +22,12 @@ OTHER_WRITERS = "pfspark.otherWriters"
 SAME_DRIVER, NEVER_OVERLAP = "same-driver", "never-overlap"
 CATALOG_FEATURES = frozenset({"catalogManaged", "catalogOwned-preview"})
 """The table features with which a catalog, and not the log store, decides between two commits."""
-_BUILT_IN = re.compile(r"[\w.]*\.delta\.storage\.(?:S3SingleDriver|Azure|Delegating|GCS|HDFS|Local)LogStore")
+CONDITIONAL_STORE = "io.delta.storage.S3LogStore"
+_BUILT_IN = re.compile(r"[\w.]*\.delta\.storage\.(?:S3|S3SingleDriver|Azure|Delegating|GCS|HDFS|Local)LogStore")
 
 
 def needs_single_driver(spark: SparkSession, location: str) -> bool:
-    """Return whether the session can overwrite a commit that another driver makes in an object store at this location."""
+    """Return whether two drivers can lose a commit in an object store at this location, unless both commit conditionally."""
     scheme = scheme_of(spark, location)
     if scheme == "file" or is_databricks(spark):
         return False
@@ -34,6 +35,12 @@ def needs_single_driver(spark: SparkSession, location: str) -> bool:
     if scheme in S3_SCHEMES:
         return store is None or _BUILT_IN.fullmatch(store) is not None
     return store is not None and store.endswith("S3SingleDriverLogStore")  # the usual choice for a store that imitates S3
+
+
+def may_use_conditional_store(spark: SparkSession, scheme: str) -> bool:
+    """Return whether the settings leave the log store for an S3 scheme to Delta, or name the one that commits conditionally."""
+    store = _configured_log_store(spark, scheme)
+    return scheme in S3_SCHEMES and (store in (None, CONDITIONAL_STORE) or str(store).endswith(".storage.DelegatingLogStore"))
 
 
 def may_publish_commits_late(spark: SparkSession, location: str) -> bool:
@@ -49,7 +56,12 @@ def declares_single_driver(spark: SparkSession) -> bool:
 
 def scheme_of(spark: SparkSession, location: str) -> str:
     """Return the scheme of the file system that has a URL or a path."""
-    return (location if locations.REMOTE.match(location) else default_file_system(spark)).partition(":")[0].lower()
+    return url_of(spark, location).partition(":")[0].lower()
+
+
+def url_of(spark: SparkSession, location: str) -> str:
+    """Return a URL as it is, and for a path the URL of the file system that has it."""
+    return location if locations.REMOTE.match(location) else default_file_system(spark)
 
 
 def _configured_log_store(spark: SparkSession, scheme: str) -> str | None:

@@ -206,7 +206,7 @@ def test_tasks(interface, request, tmp_path, pytestconfig):
     environment, report = {"PFSPARK_MEMORY": ""}, tmp_path / "report"
     if interface == "s3":
         (server := request.getfixturevalue("s3_server")).create_bucket("data")
-        settings = s3.spark_settings(server.endpoint) | s3.FEWER_REQUESTS | {"spark.pfspark.otherWriters": "same-driver"}
+        settings = s3.spark_settings(server.endpoint) | s3.FEWER_REQUESTS
         environment |= s3.session_environment(settings, request.getfixturevalue("s3_jars"), tmp_path)
     arguments = interface, str(pytestconfig.getoption("--bench-items")), str(report)
     done = python("from tests.bench.test_interfaces import main; main()", *arguments, cwd=tmp_path, **environment)

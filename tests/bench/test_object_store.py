@@ -107,6 +107,7 @@ def count_requests(checkout: Path, settings, server, jars, directory: Path):
     """Run `main` with the package of a checkout, in new buckets."""
     buckets, port = [server.create_bucket(f"{host}-data") for host in HOSTS], free_port()
     environment = s3.session_environment(s3.spark_settings(f"http://127.0.0.1:{port}") | settings, jars, directory)
+    environment["SPARK_DIST_CLASSPATH"] = f"{jars[0].parent}/*"  # for a baseline that keeps Delta on the class path
     script = (
         "import sys; sys.path.insert(0, sys.argv[3]); import pfspark; sys.path.pop(0); "
         "from tests.bench.test_object_store import main; main()"

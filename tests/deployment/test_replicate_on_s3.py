@@ -8,7 +8,6 @@ from pathlib import Path
 import pytest
 
 from pfspark import cli
-from pfspark.model.command_lines import split_remedies
 from pfspark.spark.session import open_session
 from tests.support import s3
 from tests.support.processes import python
@@ -23,12 +22,8 @@ def command(site, *args, code=0):
     return output.getvalue()
 
 
-def records(site, *args, code=0):
-    return [*map(json.loads, command(site, *args, "--json", code=code).splitlines())]
-
-
-def replicate(site, schema, *args, code=0):
-    results = records(site, "replicate", schema, "--folder", "/sales", *args, code=code)
+def replicate(site, schema, *args):
+    results = map(json.loads, command(site, "replicate", schema, "--folder", "/sales", *args, "--json").splitlines())
     return {each["table"]: (each["rows_sent"], each["rows_written"]) for each in results}
 
 
@@ -51,12 +46,7 @@ def story():
     spark.sql(f"CREATE TABLE delta.`{directory}/events` USING delta COMMENT 'clicks' AS SELECT 'click' AS kind")
     assert replicate("us", directory) == {"events": (1, 0), "products": (1, 0)}
     assert command("us", "tables", "wait", "--at-most", "0m", "--json", code=1).count("It lacks changes of this site") == 1
-    assert replicate("eu", "sales", code=1) == {"events": (0, 1), "products": (0, 0)}
-    problems = [each["says"] for record in records("eu", "syncs", "list") for each in record["problems"]]
-    [statement] = {command for each in problems if "has other writers" in each for _, command in split_remedies(each) if command}
-    assert spark.table("sales.products").first()["price"] == 120
-    spark.sql(statement)
-    assert replicate("eu", "sales") == {"products": (0, 1)}
+    assert replicate("eu", "sales") == {"events": (0, 1), "products": (0, 1)}  # all writers commit conditionally
     assert [command(site, "tables", "wait", "--json").count('"arrived": true') for site in ("eu", "us")] == [2, 2]
     assert [tuple(spark.table(f"sales.{name}").first()) for name in ("products", "events")] == [("desk", 110), ("click",)]
     assert replicate("eu", "sales") == {}
@@ -68,6 +58,7 @@ def test_schema_of_a_metastore_and_a_directory_stay_equal(s3_server, s3_jars, tm
     buckets = [s3_server.create_bucket(f"{site}-data") for site in ("eu", "us")]
     settings = s3.spark_settings(s3_server.endpoint) | {
         **s3.FEWER_REQUESTS,
+        "spark.hadoop.delta.enableFastS3AListFrom": "true",
         "spark.sql.catalogImplementation": "hive",
         "spark.hadoop.javax.jdo.option.ConnectionURL": f"jdbc:derby:{tmp_path}/metastore;create=true",
         "spark.sql.warehouse.dir": "s3a://eu-data/warehouse",
@@ -77,3 +68,4 @@ def test_schema_of_a_metastore_and_a_directory_stay_equal(s3_server, s3_jars, tm
     assert done.returncode == 0, done.stderr[-5000:]
     assert done.stderr.count("Skipping sales.cheap.") == 1
     assert any(each.key.endswith(".parquet") for each in buckets[0].objects.filter(Prefix="warehouse/sales.db/events/"))
+    assert not [each.key for bucket in buckets for each in bucket.objects.all() if "_probe" in each.key or "uncond" in each.key]

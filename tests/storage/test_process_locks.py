@@ -14,14 +14,14 @@ import pytest
 
 from pfspark import Lake
 from pfspark.config.process import process_namespace
-from pfspark.errors import RefusedError
+from pfspark.errors import LakeError, RefusedError
 from pfspark.spark.data.conversion import rows_of
 from pfspark.spark.session import open_session
-from pfspark.storage import log_stores
+from pfspark.storage import conditional_commits, log_stores
 from pfspark.storage.backends.spark import process_locks
 from pfspark.storage.failures import plain_path
 from pfspark.storage.locations import schema_location
-from pfspark.storage.sidecars import claims
+from pfspark.storage.sidecars import claims, writer_marks
 from pfspark.storage.tables import Tables
 from tests.storage.urls import at_url
 from tests.support import s3
@@ -52,9 +52,24 @@ def bucket(spark, one_round_lake_path, tmp_path, monkeypatch):
         yield Tables.open(spark, url), path / "_locks"
 
 
+@pytest.fixture
+def conditional(monkeypatch):
+    """Makes the session count as one that commits conditionally, and that looks at the marks before each commit."""
+    monkeypatch.setattr(conditional_commits, "commits_conditionally", lambda _spark, _directory: True)
+    monkeypatch.setattr(writer_marks, "LOOK_INTERVAL_S", -1)
+
+
 def claim(directory, table, process="elsewhere%3A1", since=1, namespace=None):
     (file := directory / f"{table}@{since:020}@0@{namespace or process_namespace()}@{process}").touch()
     return file
+
+
+def claims_in(directory):
+    return [*directory.glob("[!.]*@*")]
+
+
+def expire(file):
+    os.utime(file, (0, time.time() - claims.EXPIRY.total_seconds() - 2))
 
 
 def assert_waits(tables, release):
@@ -75,7 +90,54 @@ def test_commit_waits_for_the_claim_of_another_process(bucket):
     tables, directory = bucket
     of_other_table = claim(directory, "edits")
     assert_waits(tables, claim(directory, "content").unlink)
-    assert [*directory.glob("[!.]*")] == [of_other_table]
+    assert claims_in(directory) == [of_other_table] and (directory / "unconditional").exists()
+
+
+@pytest.mark.integration
+def test_conditional_writer_makes_claims_only_beside_an_unconditional_one(bucket, conditional):
+    tables, directory = bucket
+    with tables.commits.exclusive("content"):
+        assert [each.name for each in directory.glob("[!.]*")] == ["conditional"]
+    (directory / "unconditional").touch()
+    assert_waits(tables, claim(directory, "content").unlink)
+
+
+@pytest.mark.integration
+def test_first_unconditional_writer_waits_for_the_commits_without_a_claim(bucket):
+    tables, directory = bucket
+    (directory / "conditional").touch()
+    assert_waits(tables, lambda: expire(directory / "unconditional"))
+
+
+@pytest.mark.integration
+def test_write_that_outlasts_the_wait_of_an_unconditional_writer_is_not_acknowledged(bucket, conditional, monkeypatch):
+    tables, directory = bucket
+    monkeypatch.setattr(writer_marks, "SAFE_S", -1)
+    with tables.commits.exclusive("content"):
+        pass
+    with pytest.raises(LakeError, match="Cannot confirm a long write"), tables.commits.exclusive("content"):
+        (directory / "unconditional").touch()
+
+
+@pytest.mark.exhaustive
+def test_conditional_writer_that_leaves_its_mark_too_late_makes_a_claim(bucket, conditional, monkeypatch):
+    tables, directory = bucket
+    monkeypatch.setattr(writer_marks, "LOOK_INTERVAL_S", 60)
+    monkeypatch.setattr(writer_marks.WriterMarks, "_leave_own", lambda _: (directory / "unconditional").touch())
+    with tables.commits.exclusive("content"):
+        assert claims_in(directory)
+
+
+@pytest.mark.exhaustive
+def test_conditional_client_of_spark_connect_is_refused_only_beside_an_unconditional_writer(bucket, conditional, monkeypatch):
+    tables, directory = bucket
+    for module in process_locks, writer_marks:
+        monkeypatch.setattr(module, "has_hadoop_access", lambda _spark: False)
+    add_body(tables, "alone")
+    assert (directory / "conditional").exists()
+    (directory / "unconditional").touch()
+    with pytest.raises(RefusedError, match=r"has left .*/_locks/unconditional"):
+        add_body(tables, "refused")
 
 
 @pytest.mark.exhaustive
@@ -90,9 +152,9 @@ def test_claims_of_killed_processes_are_removed(bucket):
     with subprocess.Popen([sys.executable, "-c", ""]) as ended:
         pass
     claim(directory, "content", f"{socket.gethostname()}%3A{ended.pid}")
-    os.utime(claim(directory, "content"), (0, time.time() - claims.EXPIRY.total_seconds() - 2))
+    expire(claim(directory, "content"))
     add_body(tables, "new")
-    assert not [*directory.glob("[!.]*")]
+    assert not claims_in(directory)
     of_other_container = claim(directory, "content", f"{socket.gethostname()}%3A{ended.pid}", namespace="1")
     assert_waits(tables, of_other_container.unlink)
 
@@ -102,12 +164,12 @@ def test_claim_is_renewed_shared_by_threads_and_released_after_a_failure(bucket,
     tables, directory = bucket
     monkeypatch.setattr(claims, "RENEWAL_S", 0.1)
     with pytest.raises(ZeroDivisionError), tables.commits.exclusive("content"), ThreadPoolExecutor(1) as pool:
-        [own] = directory.glob("[!.]*")
+        [own] = claims_in(directory)
         written = own.stat().st_mtime_ns
         pool.submit(add_body, tables, "new").result()
         assert own.stat().st_mtime_ns > written
         raise ZeroDivisionError
-    assert not [*directory.glob("[!.]*")]
+    assert not claims_in(directory)
 
 
 @pytest.mark.exhaustive
@@ -137,7 +199,7 @@ def test_claim_that_cannot_be_deleted_refuses_the_commit_with_the_cause(bucket):
     os.utime(kept, (0, 0))
     with pytest.raises(RefusedError, match=r"lock cannot be written.*not empty"):
         add_body(tables, "refused")
-    assert not has_body(tables, "refused") and [*directory.glob("[!.]*")] == [kept]
+    assert not has_body(tables, "refused") and claims_in(directory) == [kept]
 
 
 @pytest.mark.exhaustive
@@ -168,6 +230,23 @@ def test_catalog_lake_in_a_local_warehouse_takes_file_locks(spark):
 def test_log_stores_for_a_single_driver(spark, monkeypatch, location, settings, is_unsafe):
     monkeypatch.setattr(log_stores, "initial_settings", lambda _spark: settings)
     assert log_stores.needs_single_driver(spark, location) == is_unsafe
+
+
+@pytest.mark.exhaustive
+@pytest.mark.parametrize(
+    ("store", "may_be_conditional", "may_be_late"),
+    [
+        (None, True, False),
+        ("S3LogStore", True, False),
+        ("S3SingleDriverLogStore", False, False),
+        ("S3DynamoDBLogStore", False, True),
+    ],
+)
+def test_log_stores_that_commit_conditionally(spark, monkeypatch, store, may_be_conditional, may_be_late):
+    settings = {"spark.delta.logStore.s3a.impl": f"io.delta.storage.{store}"} if store else {}
+    monkeypatch.setattr(log_stores, "initial_settings", lambda _spark: settings)
+    assert log_stores.may_use_conditional_store(spark, "s3a") == may_be_conditional
+    assert log_stores.may_publish_commits_late(spark, ON_S3) == may_be_late == (not log_stores.needs_single_driver(spark, ON_S3))
 
 
 @pytest.mark.exhaustive
@@ -224,14 +303,14 @@ def test_maintenance_beside_rounds_on_s3_loses_no_commit(s3_server, s3_jars, tmp
 
     with ThreadPoolExecutor(2) as pool:
         assert [*pool.map(run, ["rounds", "maintenance"])] == ["", ""]
-    assert not [each.key for each in bucket.objects.filter(Prefix="lake/_locks/") if "@" in each.key]
+    assert [each.key for each in bucket.objects.filter(Prefix="lake/_locks/")] == ["lake/_locks/conditional"]
 
 
 def claim_twice_without_a_scheme():
     spark = open_session()
     assert spark.conf.get("spark.hadoop.fs.s3a.endpoint").startswith("http://127.0.0.1:")  # otherwise the connector uses AWS
     for _ in range(2):
-        with claims.Claim(spark, "/lake/_locks", "content").held():
+        with claims.Claim(spark, "/lake/_locks", "content", is_conditional=False).held():
             pass
 
 

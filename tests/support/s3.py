@@ -1,10 +1,10 @@
-"""An S3 server on loopback, and what Spark needs to use it."""
+"""An S3 server on loopback, which is MinIO if that is on the PATH and otherwise moto, and what Spark needs to use it."""
 
 from __future__ import annotations
 
-import os
 import re
 import shlex
+import shutil
 import socket
 import subprocess
 import sys
@@ -16,12 +16,11 @@ from typing import Any
 
 import pytest
 
-from pfspark.spark.runtime.installation import jar_files
 from tests.support.connect import free_port, wait_for_port
 from tests.support.processes import SPARK_HOME
 from tests.support.slow_link import in_thread
 
-KEY, REGION = "test", "us-east-1"
+KEY, REGION = "test-key", "us-east-1"
 """Every client is given these, so that none looks for credentials or a region elsewhere."""
 FEWER_REQUESTS = {
     "spark.hadoop.fs.s3a.create.performance": "true",
@@ -30,7 +29,7 @@ FEWER_REQUESTS = {
     ),
 }
 """The settings that the manual recommends for a session that writes only to S3."""
-CLOUD_VERSION = "4.2.1"
+CLOUD_VERSION = "4.3.0"
 """The version of `spark-hadoop-cloud`, which has the class above."""
 REQUEST_LINE = re.compile(rb"(GET|HEAD|PUT|POST|DELETE) (/\S*) HTTP/1\.1\r\n")
 
@@ -55,6 +54,10 @@ class S3Server:
 def s3_server(tmp_path: Path) -> Iterator[S3Server]:
     port = free_port()
     command = [sys.executable, "-m", "moto.server", "-H", "127.0.0.1", "-p", str(port)]
+    if minio := shutil.which("minio"):
+        options = {"ROOT_USER": KEY, "ROOT_PASSWORD": KEY, "UPDATE": "off", "BROWSER": "off"}
+        command = ["env", *(f"MINIO_{name}={value}" for name, value in options.items()), minio, "server"]
+        command += ["--address", f"127.0.0.1:{port}", "--certs-dir", str(tmp_path / "certs"), str(tmp_path / "minio")]
     with (tmp_path / "s3.log").open("w") as log:
         server = S3Server(f"http://127.0.0.1:{port}", subprocess.Popen(command, stdout=log, stderr=log))
         try:
@@ -62,6 +65,26 @@ def s3_server(tmp_path: Path) -> Iterator[S3Server]:
             yield server
         finally:
             server.stop()
+
+
+@contextmanager
+def server_without_conditions() -> Iterator[str]:
+    """Yield the endpoint of a server that ignores the condition of a write, and has the bucket `careless`."""
+    from moto.server import create_backend_app
+    from werkzeug.serving import make_server
+
+    application = create_backend_app("s3")
+    application.test_client().put("/careless")
+
+    def ignoring(request: dict[str, Any], respond: Any) -> Any:
+        return application({name: value for name, value in request.items() if name != "HTTP_IF_NONE_MATCH"}, respond)
+
+    with make_server("127.0.0.1", 0, ignoring, threaded=True) as server:
+        in_thread(server.serve_forever)
+        try:
+            yield f"http://127.0.0.1:{server.server_port}"
+        finally:
+            server.shutdown()
 
 
 @pytest.fixture
@@ -91,10 +114,14 @@ def spark_settings(endpoint: str) -> dict[str, str]:
 
 
 def session_environment(settings: Mapping[str, str], jars: Sequence[Path], directory: Path) -> dict[str, str]:
-    """Return the environment variables under which a new process starts Spark with these settings and the connector."""
+    """Return the environment variables under which a new process starts Spark with these settings and the connector.
+
+    Spark loads the connector as it would load a package.
+    """
     (file := directory / "spark.conf").write_text("".join(f"{name} {value}\n" for name, value in settings.items()))
-    class_path = os.pathsep.join(map(str, (*jar_files(), *jars)))
-    arguments = shlex.join(["--properties-file", str(file), "--driver-class-path", class_path, "pyspark-shell"])
+    arguments = shlex.join(
+        ["--properties-file", str(file), "--jars", ",".join(f"local:{each}" for each in jars), "pyspark-shell"]
+    )
     return {"PYSPARK_SUBMIT_ARGS": arguments, "AWS_EC2_METADATA_DISABLED": "true"}
 
 

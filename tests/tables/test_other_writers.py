@@ -14,7 +14,7 @@ from types import SimpleNamespace
 import pytest
 
 from pfspark.errors import LakeError, RefusedError
-from pfspark.storage import log_stores
+from pfspark.storage import conditional_commits, log_stores
 from pfspark.storage.delta import commit_watch, local_files
 from pfspark.sync.files import mounts
 from pfspark.sync.table.delta import collisions, table_writes
@@ -193,6 +193,18 @@ def test_table_with_other_writers_on_s3_only_sends_until_they_are_declared(pair,
     assert commits(b.path) == before
     paste(str(caught.value))
     assert b.sync() == {"pushed": 2, "expunged": 1, "known": 8} and b.values() == BOTH  # its edit has been sent
+
+
+def test_conditional_session_writes_beside_conditional_engines_only(pair, on_s3, monkeypatch):
+    a, b = pair
+    monkeypatch.setattr(conditional_commits, "commits_conditionally", lambda _spark, _directory: True)
+    a.sql(OF_A), a.send(), b.sql("UPDATE $t SET v = 'b' WHERE id = 3")
+    before = commits(b.path)
+    with monkeypatch.context() as patch, pytest.raises(RefusedError, match=r"by Apache-Spark/\S+ Delta-Lake/\S+ Upgrade its"):
+        patch.setattr(conditional_commits, "FIRST_DELTA", (99, 0))
+        b.sync()
+    assert commits(b.path) == before
+    assert b.sync() == {"pushed": 2, "expunged": 1, "known": 8} and b.values() == BOTH
 
 
 @pytest.mark.exhaustive

@@ -72,6 +72,19 @@ class HadoopApi:
         """Create or replace an empty file. S3A is told not to check first whether a directory has that path."""
         file_system.createFile(path).overwrite(True).recursive().opt("fs.s3a.create.performance", "true").build().close()
 
+    def put_empty_if_absent(self, file_system: Any, path: Any) -> bool:
+        """Create an empty object on S3 with a conditional request. Return False if the server refuses, because it has one."""
+        from py4j.protocol import Py4JJavaError  # this module must load without Spark
+
+        creation = file_system.createFile(path).overwrite(True).recursive()  # so that S3A does not look for the object itself
+        try:
+            creation.must("fs.option.create.conditional.overwrite", "true").build().close()
+        except Py4JJavaError as error:
+            if not error.java_exception.getClass().getName().endswith(".RemoteFileChangedException"):
+                raise
+            return False
+        return True
+
     def delete_file(self, file_system: Any, path: Any) -> None:
         """Delete a file if it exists. With Hadoop's bulk deletion, S3A looks up neither the object nor its directory.
 

@@ -11,6 +11,8 @@ SYNC_LOCKS = "_sync"
 """The directory that has a lock file for each IMAP account."""
 COMMIT_LOCKS = "_locks"
 """The directory in which the processes that write a lake in an object store claim its tables."""
+CONDITIONAL_MARK, UNCONDITIONAL_MARK = "conditional", "unconditional"
+"""The objects in that directory which show how these processes commit."""
 BASE = "_base.zip"
 """The state snapshot of format 3, which maintenance removes."""
 BASE_FILES = "_base"
@@ -28,5 +30,5 @@ BACKUP = "_backup.json"
 BACKUP_STAGED, BACKUP_READY = "_backup.staged", "_backup.ready"
 """The new log files of a backup while they are copied, and from its commit until they are in place."""
 
-NAMES = {WRITER_LOCK, APPEND_LOCK, MAINTENANCE_LOCK, SYNC_LOCKS, BASE, BASE_FILES, SCRATCH, CERTIFICATE, DAMAGED}
+NAMES = {WRITER_LOCK, APPEND_LOCK, MAINTENANCE_LOCK, SYNC_LOCKS, COMMIT_LOCKS, BASE, BASE_FILES, SCRATCH, CERTIFICATE, DAMAGED}
 """The sidecar names that do not keep `init` from using a directory."""

@@ -1,7 +1,7 @@
 """Let one process at a time commit to a table at a URL or in a catalog, if its storage could lose one of two commits.
 
-That is so on S3 with Delta's default log store, and in a catalog whose warehouse is a local directory. Delta keeps the commits of
-one driver apart by itself, so the threads of a process share a lock.
+That is so on S3 unless all writers commit conditionally, and in a catalog whose warehouse is a local directory. Delta keeps the
+commits of one driver apart by itself, so the threads of a process share a lock.
 """
 
 from __future__ import annotations
@@ -17,14 +17,15 @@ from weakref import WeakValueDictionary
 from pfspark.errors import RefusedError
 from pfspark.model.command_lines import run
 from pfspark.spark.runtime.file_systems import has_hadoop_access
-from pfspark.storage import log_stores
+from pfspark.storage import conditional_commits, log_stores
 from pfspark.storage.backends.spark.location import Location
 from pfspark.storage.failures import SPARK_ERRORS, is_process_failure, is_temporary, plain_path, short_cause, write_error
 from pfspark.storage.log_stores import NEVER_OVERLAP, OTHER_WRITERS, SAME_DRIVER
 from pfspark.storage.session_checks import is_databricks
 from pfspark.storage.sidecars.claims import Claim
 from pfspark.storage.sidecars.locks import append_lock
-from pfspark.storage.sidecars.sidecar_files import COMMIT_LOCKS
+from pfspark.storage.sidecars.sidecar_files import COMMIT_LOCKS, UNCONDITIONAL_MARK
+from pfspark.storage.sidecars.writer_marks import WriterMarks
 
 Lock = Callable[[str], AbstractContextManager[None]]
 """Holds the lock of a table, given its name."""
@@ -55,6 +56,12 @@ _SHARED: WeakValueDictionary[tuple[str, str], _SharedLock] = WeakValueDictionary
 _SHARED_GUARD = threading.Lock()
 
 
+def _shared(directory: str, lock: Lock, table: str) -> AbstractContextManager[None]:
+    with _SHARED_GUARD:
+        shared = _SHARED.setdefault((directory, table), _SharedLock())
+    return shared.holding(partial(lock, table))
+
+
 class ProcessLocks:
     """The locks of the tables at one location. Nothing is looked up before the first commit."""
 
@@ -68,7 +75,7 @@ class ProcessLocks:
 
         Raises:
             RefusedError: If the session cannot take the lock, and does not declare that no other driver writes at the same time.
-            LakeError: If the storage or the catalog fails.
+            LakeError: If the storage or the catalog fails, or if the block's commits cannot be confirmed.
         """
         with ExitStack() as stack:
             try:
@@ -84,40 +91,52 @@ class ProcessLocks:
             return nullcontext()
         if directory not in self._by_directory:
             self._by_directory[directory] = self._choose(directory)
-        if (lock := self._by_directory[directory]) is None:
-            return nullcontext()
-        with _SHARED_GUARD:
-            shared = _SHARED.setdefault((directory, table), _SharedLock())
-        return shared.holding(partial(lock, table))
+        return nullcontext() if (lock := self._by_directory[directory]) is None else lock(table)
 
     def _choose(self, directory: str) -> Lock | None:
         spark = self._location.spark
         if log_stores.needs_single_driver(spark, directory):
-            return partial(self._claim, directory)
+            is_conditional = conditional_commits.commits_conditionally(spark, directory)
+            claim = partial(_shared, directory, partial(self._claim, directory, is_conditional))
+            marks = WriterMarks(spark, f"{directory}/{COMMIT_LOCKS}")
+            return partial(self._claim_if_mixed, marks, claim) if is_conditional else claim
         # A client that cannot write the directory reaches it through a Spark Connect server, which is then the only driver.
         if log_stores.scheme_of(spark, directory) == "file" and os.access(path := Path(plain_path(directory)), os.W_OK):
-            return lambda table: append_lock(path, f"_{table}.lock")
+            return partial(_shared, directory, lambda table: append_lock(path, f"_{table}.lock"))
         return None
 
+    def _claim_if_mixed(self, marks: WriterMarks, claim: Lock, table: str) -> AbstractContextManager[None]:
+        with self._tolerating_if_declared():
+            return marks.without_claim(table) or claim(table)
+        return nullcontext()
+
     @contextmanager
-    def _claim(self, directory: str, table: str) -> Iterator[None]:
-        spark = self._location.spark
+    def _claim(self, directory: str, is_conditional: bool, table: str) -> Iterator[None]:
+        spark, claims = self._location.spark, f"{directory}/{COMMIT_LOCKS}"
         with ExitStack() as stack:
             if not has_hadoop_access(spark):
-                self._require_declaration("a client of Spark Connect cannot write a lock there")
+                mark = f", which it needs because of the writer that has left {claims}/{UNCONDITIONAL_MARK}"
+                self._require_declaration(f"a client of Spark Connect cannot write a lock there{mark if is_conditional else ''}")
             else:
-                try:
-                    stack.enter_context(Claim(spark, f"{directory}/{COMMIT_LOCKS}", table).held())
-                except (PermissionError, *SPARK_ERRORS) as error:
-                    if is_process_failure(error) or is_temporary(error):
-                        raise
-                    self._require_declaration(f"its lock cannot be written: {short_cause(error)}")
+                with self._tolerating_if_declared():
+                    stack.enter_context(Claim(spark, claims, table, is_conditional=is_conditional).held())
             yield
+
+    @contextmanager
+    def _tolerating_if_declared(self) -> Iterator[None]:
+        """End a block that has no access to the claims without an error, if the session has the declaration."""
+        try:
+            yield
+        except (PermissionError, *SPARK_ERRORS) as error:
+            if is_process_failure(error) or is_temporary(error):
+                raise
+            self._require_declaration(f"its lock cannot be written: {short_cause(error)}")
 
     def _require_declaration(self, cause: str) -> None:
         if not log_stores.declares_single_driver(self._location.spark):
             raise RefusedError(
                 f"Cannot write to {self._location.where}: its log store can lose a commit if two Spark drivers write at once, "
-                f"and {cause}. If all jobs that write there use this driver, set spark.{OTHER_WRITERS} to {SAME_DRIVER} in the "
-                f"session, or to {NEVER_OVERLAP} if they never run at the same time. For details, {run('docs', 'deployment')}."
+                f"and {cause}. Let all writers commit conditionally, as Delta 4.5 and newer do by default. Otherwise, if all "
+                f"jobs that write there use this driver, set spark.{OTHER_WRITERS} to {SAME_DRIVER} in the session, or to "
+                f"{NEVER_OVERLAP} if they never run at the same time. For details, {run('docs', 'deployment')}."
             )

@@ -74,6 +74,7 @@ class LoggedCommit(NamedTuple):
         new_rows: How many rows it has written, other than copies of earlier ones, if its metrics say so.
         is_blind_append: Whether Delta has logged that it has neither read nor removed a file.
         note: The text in brackets that follows its marker, if any. See `state.commit_notes`.
+        engine: The program and the release that have made it, if the log says so.
     """
 
     commit: Commit
@@ -87,6 +88,7 @@ class LoggedCommit(NamedTuple):
     new_rows: int | None = None
     is_blind_append: bool = False
     note: str = ""
+    engine: str = ""
 
     @property
     def is_unexplained(self) -> bool:
@@ -299,6 +301,7 @@ def _parsed(rows: Sequence[Mapping[str, Any]], count: int) -> History:
             new_rows=row["new_rows"],
             is_blind_append=row["is_blind_append"],
             note=row["note"],
+            engine=row["engine"],
         )
         for row in sorted(rows, key=lambda row: -row["version"])
     ]
@@ -332,6 +335,7 @@ def _summarized(history: DataFrame) -> DataFrame:
         f"coalesce({metric('numTargetRowsInserted')}, {metric('num_target_rows_inserted')}) AS merged_rows",
         f"coalesce({metric('numOutputRows')} - {copied}, {metric('num_added_rows')}) AS new_rows",
         "coalesce(isBlindAppend, false) AS is_blind_append",
+        "coalesce(engineInfo, '') AS engine",
         *(f"try_element_at(operationParameters, '{name}') AS {name}_parameter" for name in _PARAMETERS),
     )
 
