@@ -16,10 +16,12 @@ from pfspark.lake import Lake
 from pfspark.lake.search import Criteria
 from pfspark.mail import contents
 from pfspark.mail.mime import MAIL_BYTES
+from pfspark.query.items import mail_rows
 from pfspark.spark.data.conversion import rows_of
 from tests.support.hosts import Sites
 from tests.support.lakes import DAY
 from tests.support.syncs import post_row_batch
+from tests.support.table_sync import session_setting
 
 pytestmark = pytest.mark.integration
 
@@ -136,6 +138,29 @@ def test_criteria_are_literal_and_ignore_case(mail_lake: Lake) -> None:
     rows = mail_lake.mail("PFS1").select("subject", *(criteria.condition() for criteria, _ in cases)).collect()
     found = [(criteria, sorted(row[0] for row in rows if row[index])) for index, (criteria, _) in enumerate(cases, 1)]
     assert found == cases
+
+
+@pytest.mark.exhaustive
+def test_results_do_not_depend_on_the_conversion_through_pandas(spark: SparkSession) -> None:
+    """Spark 4.0 converts a function's arguments so, and pandas 3 makes `nan` of a null string."""
+    nameless = b"Subject: Nameless\nContent-Type: application/pdf\n\nPDF"
+    bodies = [OFFER, REPLY, b"To: team@example.com\n\nNo sender, no subject", nameless, b"{}", None]
+    items = spark.createDataFrame(
+        [("main", "PFS1", "/", str(index), "1", body and str(index), 1, body, False, None) for index, body in enumerate(bodies)],
+        "org string, store string, path string, item string, version string, hash string, size bigint, body binary, "
+        "deleted boolean, properties array<struct<name:string,value:string>>",
+    ).coalesce(1)
+    searches = [Criteria(["nan"]), Criteria(sender="nan"), Criteria(sender="jean@example.com"), Criteria(recipient="team")]
+
+    def results() -> list[tuple[object, ...]]:
+        conditions = (each.condition().alias(f"found_{index}") for index, each in enumerate(searches))
+        return [tuple(row) for row in mail_rows.parsed(items).select("*", *conditions).collect()]
+
+    expected = results()
+    assert [[index for index, row in enumerate(expected) if row[each]] for each in range(-4, 0)] == [[], [], [0], [0, 2]]
+    assert [row[-6] for row in expected] == [None] * 4 + ["no_headers", "no_body"]
+    with session_setting(spark, "spark.sql.legacy.execution.pythonUDF.pandas.conversion.enabled", "true"):
+        assert results() == expected
 
 
 @pytest.mark.exhaustive

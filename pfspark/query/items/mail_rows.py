@@ -30,10 +30,12 @@ def parsed(items: DataFrame) -> DataFrame:
     from pfspark.mail.mime import MAIL_BYTES  # other queries need not load the mail modules
 
     parse = F.udf(_parser(), struct(CONTENTS), useArrow=True)
+    # No argument is a string or a number: if Spark converts them through pandas, a null one can arrive as NaN.
+    has_body = F.col("hash").isNotNull()
     body = F.when(F.octet_length("body") <= MAIL_BYTES, F.col("body"))
     is_quoted = F.exists("properties", lambda each: (each["name"] == ENVELOPE) & each["value"].isNotNull())
     # The generator keeps a filter on a parsed column from being rewritten into a second call of the parser.
-    rows = items.where("not deleted").select(*IDENTITY, F.inline(F.array(parse("hash", body, is_quoted))))
+    rows = items.where("not deleted").select(*IDENTITY, F.inline(F.array(parse(has_body, body, is_quoted))))
     return rows.withColumn("sent_at", F.timestamp_seconds("sent_at"))
 
 
@@ -49,9 +51,9 @@ def _parser() -> Callable[..., tuple[object, ...]]:
     # One body can yield two messages: with its mbox quoting removed for one item, and unchanged for another.
     recent: deque[tuple[bytes, tuple[object, ...]]] = deque(maxlen=2)
 
-    def parse(digest: str | None, body: bytes | None, is_quoted: bool | None) -> tuple[object, ...]:
-        if digest is None or body is None:
-            return Contents(unparsed=(Reason.NO_BODY if digest is None else Reason.TOO_LARGE).value)
+    def parse(has_body: bool, body: bytes | None, is_quoted: bool | None) -> tuple[object, ...]:
+        if not has_body or body is None:
+            return Contents(unparsed=(Reason.TOO_LARGE if has_body else Reason.NO_BODY).value)
         message = message_bytes(bytes(body), envelope=b"" if is_quoted else None)
         for earlier_message, fields in recent:
             if earlier_message == message:
