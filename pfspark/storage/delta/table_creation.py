@@ -16,7 +16,7 @@ from pfspark.spark.runtime.quiet_logging import suppress_error_logs
 from pfspark.storage import locations
 from pfspark.storage.backends.backend import Backend
 from pfspark.storage.backends.spark.files import Occupancy
-from pfspark.storage.delta import delta_log, quoting
+from pfspark.storage.delta import collations, delta_log, quoting
 from pfspark.storage.delta.fallback import is_storage_error
 from pfspark.storage.failures import SPARK_ERRORS, write_error
 from pfspark.storage.recovery import log_files
@@ -24,7 +24,6 @@ from pfspark.storage.rounds.ledger import LEDGER, USER_TABLES
 
 logger = logging.getLogger(__name__)
 
-BINARY_COLLATION = "UTF8_BINARY"
 RETENTION = ("delta.logRetentionDuration", "delta.deletedFileRetentionDuration")
 """The table properties that limit time travel."""
 UNLIMITED = dict.fromkeys(RETENTION, "interval 5200 weeks")
@@ -129,12 +128,9 @@ def definition(tables: Backend, table: Table, properties: Mapping[str, str]) -> 
     All strings get the binary collation. Another one would make different names equal, and keep the table out of a Delta Share.
     """
     columns = ", ".join(f"`{each.name}` {each.type} COMMENT {quoting.literal(each.description)}" for each in table.columns)
-    # Delta stores the clause as a table property, so it is given only where it is needed. With `COLLATE` on each column, Delta
-    # would store the type `string collate UTF8_BINARY`, which other readers do not know.
-    is_binary = (tables.location.default_collation() or BINARY_COLLATION).upper() == BINARY_COLLATION
-    collation = "" if is_binary else f" DEFAULT COLLATION {BINARY_COLLATION}"
+    collation = collations.binary_clause(tables.location.default_collation())
     comment = quoting.literal(table.row_description)
-    return f"({columns}) USING DELTA{collation} COMMENT {comment} {quoting.table_properties(properties)}"
+    return f"({columns}) USING DELTA {collation} COMMENT {comment} {quoting.table_properties(properties)}"
 
 
 def _create(tables: Backend, name: str, properties: Mapping[str, str]) -> bool:

@@ -26,6 +26,7 @@ from pfspark.sync.table.comparing.replacement import Replacement, plan_replaceme
 from pfspark.sync.table.comparing.reviews import Review, Write, standing_review, write_to_review
 from pfspark.sync.table.comparing.values import compose_rows
 from pfspark.sync.table.comparing.write_limits import leave_out_changes, leave_out_unfit_rows
+from pfspark.sync.table.delta import creation
 from pfspark.sync.table.delta.layouts import Layout
 from pfspark.sync.table.life import Action, Change, interventions, key_choice, partition_times
 from pfspark.sync.table.life.observation import Observation
@@ -99,9 +100,10 @@ def _for_exchange(observed: Observation, holds: Holds) -> Task | Plan:
 
 def for_rows(plan: Plan, holds: Holds) -> Task:
     """Return the task that prepares the table or its records for the rows, or else the one that `_for_decisions` chooses."""
-    observed = plan.observed
-    has_layout = (observed.listing.layout or Layout()) != Layout()  # otherwise the write of its rows creates a table
-    if observed.written_table is None and has_layout and not observed.options.dry_run:
+    observed, request = plan.observed, plan.observed.request
+    must_create = observed.written_table is None and not observed.options.dry_run
+    # Without a statement, the write of its rows creates the table.
+    if must_create and creation.needs_statement(request.store.tables.spark, request.name, observed.listing.layout or Layout()):
         return partial(tasks.create_copy, plan)
     if removals := altering.due_removals(plan):
         return partial(tasks.remove_parts, plan, removals)

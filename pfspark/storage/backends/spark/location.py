@@ -17,7 +17,7 @@ from pfspark.spark.jobs.threads import inheriting_thread_pool
 from pfspark.spark.runtime.quiet_logging import suppress_error_logs
 from pfspark.storage import locations, new_locations
 from pfspark.storage.backends.sessions import SessionProvider
-from pfspark.storage.delta import quoting
+from pfspark.storage.delta import collations, quoting
 from pfspark.storage.failures import SPARK_ERRORS, is_missing, plain_path, short_cause
 from pfspark.storage.log_stores import CATALOG_FEATURES
 from pfspark.storage.remote.files import HadoopFiles, LakeFiles
@@ -173,13 +173,7 @@ class SchemaLocation(Location):
 
     def default_collation(self) -> str | None:
         """Return the collation that new tables inherit from the schema, or None if there is none or it is not shown."""
-        try:
-            with suppress_error_logs():
-                described = self.spark.sql(f"DESCRIBE SCHEMA EXTENDED {self._schema}").collect()
-        except SPARK_ERRORS as error:
-            logger.info("Assuming that schema %s has no default collation: %s", self.where, short_cause(error))
-            return None
-        return next((str(row[1]) for row in described if row[0] == "Collation" and row[1]), None)
+        return collations.default_of(self.spark, "SCHEMA", self._schema)
 
     def lock_directory(self, table: str) -> str | None:
         """Return the directory of the schema or, if the catalog shows none, that of the table, unless it has yet to create it."""

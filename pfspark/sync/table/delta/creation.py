@@ -6,10 +6,11 @@ from pyspark.sql import SparkSession
 from pyspark.sql.types import StructType
 
 from pfspark.spark.runtime.quiet_logging import suppress_error_logs
+from pfspark.storage.delta import collations
 from pfspark.storage.delta.quoting import column, literal, table_properties
 from pfspark.storage.failures import SPARK_ERRORS
 from pfspark.sync.table.delta import schema_changes, text_types
-from pfspark.sync.table.delta.details import CHANGE_FEED, COLUMN_MAPPING, CREATED_BY
+from pfspark.sync.table.delta.details import CHANGE_FEED, COLUMN_MAPPING, CREATED_BY, is_constraint
 from pfspark.sync.table.delta.layout_changes import COLUMN_DEFAULTS, apply_layout, clustering_clause, first_failure
 from pfspark.sync.table.delta.layouts import Layout
 from pfspark.sync.table.delta.names import TableName
@@ -22,10 +23,15 @@ _UNIFORM = "delta.universalformat."
 """The prefix, in lower case, of the properties that turn on UniForm."""
 
 
+def needs_statement(spark: SparkSession, name: TableName, wanted: Layout) -> bool:
+    """Return whether a copy must come from `create_empty`. `create_filled` sets no layout, and inherits a schema's collation."""
+    return wanted != Layout() or bool(collations.binary_clause(name.schema_collation(spark)))
+
+
 def create_empty(spark: SparkSession, name: TableName, schema: StructType, wanted: Layout, creator: str) -> list[str]:
     """Create an empty table with as much of the `wanted` layout as possible. `creator` becomes its property `CREATED_BY`.
 
-    The layout must be `layouts.trusted`.
+    The layout must be `layouts.trusted`. A string that has no collation in it is binary, whatever the schema's default is.
 
     Returns:
         A description of each part of the layout that the table lacks, with the cause.
@@ -33,12 +39,13 @@ def create_empty(spark: SparkSession, name: TableName, schema: StructType, wante
     Raises:
         TableChangedError: If somebody else has just created it.
     """
+    collation = collations.binary_clause(name.schema_collation(spark))
     *candidates, plainest = _from_richest_to_plainest(wanted)
     for initial in candidates:
-        if first_failure(spark, None, _statement(name, schema, initial, creator)) is None:
+        if first_failure(spark, None, _statement(name, schema, initial, creator, collation)) is None:
             break
     else:
-        spark.sql(_statement(name, schema, initial := plainest, creator))
+        spark.sql(_statement(name, schema, initial := plainest, creator, collation))
     if initial == wanted:
         return []
     omitted = ["its partitioning (this Spark refuses it)"] if wanted.partition_columns != initial.partition_columns else []
@@ -61,10 +68,13 @@ def _from_richest_to_plainest(layout: Layout) -> list[Layout]:
         fixed["arrangement"] = parts["arrangement"]
     not_generated = layout.with_parts({key: value for key, value in fixed.items() if not key.startswith("generated ")})
     without_void = not_generated.model_copy(update={"void_columns": {}})
-    return [richest, richest.without_collations(), layout.with_parts(fixed), not_generated, without_void, Layout()]
+    unchecked = richest.without([key for key in parts if is_constraint(key.partition(" ")[2])])
+    variants = [richest, unchecked, richest.without_collations(), unchecked.without_collations()]
+    variants += [layout.with_parts(fixed), not_generated, without_void, Layout()]
+    return [each for index, each in enumerate(variants) if each not in variants[:index]]
 
 
-def _statement(name: TableName, schema: StructType, layout: Layout, creator: str) -> str:
+def _statement(name: TableName, schema: StructType, layout: Layout, creator: str, collation: str) -> str:
     """Return the CREATE TABLE statement for a schema and a layout, with a change feed if the column names allow one."""
     properties = {**layout.properties, CREATED_BY: creator}
     if schema_changes.needs_column_mapping(schema):
@@ -80,7 +90,7 @@ def _statement(name: TableName, schema: StructType, layout: Layout, creator: str
     }
     definitions = (_column_definition(each, schema, layout) for each in layout.column_names(schema))
     return (
-        f"CREATE TABLE {name.sql} ({', '.join(definitions)}) USING delta "
+        f"CREATE TABLE {name.sql} ({', '.join(definitions)}) USING delta {collation} "
         f"{' '.join(each for each in clauses if clauses[each])} {table_properties(properties)}"
     )
 

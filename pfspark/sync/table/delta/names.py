@@ -13,6 +13,7 @@ from pfspark.config import presence
 from pfspark.errors import UsageError
 from pfspark.spark.runtime.quiet_logging import suppress_error_logs
 from pfspark.storage import locations
+from pfspark.storage.delta import collations
 from pfspark.storage.delta.quoting import identifier
 from pfspark.storage.failures import is_missing
 from pfspark.sync.table.delta.projection import Projection
@@ -65,9 +66,17 @@ class TableName:
     def has_parent(self, spark: SparkSession) -> bool:
         """Return whether the table's schema or parent directory exists. If not, a missing table may only be unmounted."""
         if self.path is None:
-            return spark.catalog.databaseExists(identifier(*locations.split_schema(self.sql)[:-1]))
+            return spark.catalog.databaseExists(self._schema)
         directory = locations.listable_directory(spark, self.path)
         return directory is None or presence.exists(directory.parent)
+
+    def schema_collation(self, spark: SparkSession) -> str | None:
+        """Return the default collation of the table's schema, or None if that has none or the table has a path."""
+        return collations.default_of(spark, "SCHEMA", self._schema) if self.path is None else None
+
+    @property
+    def _schema(self) -> str:
+        return identifier(*locations.split_schema(self.sql)[:-1])
 
     def require_no_files(self, spark: SparkSession) -> None:
         """Raise NotDeltaError if the path of a missing table has files. In a table created there, VACUUM would delete them."""

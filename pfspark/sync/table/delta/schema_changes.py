@@ -14,11 +14,12 @@ from pyspark.sql import types as T
 from pfspark.errors import RefusedError
 from pfspark.model.command_lines import run_sql
 from pfspark.spark.runtime.quiet_logging import suppress_error_logs
+from pfspark.storage.delta import collations
 from pfspark.storage.delta.quoting import table_properties
 from pfspark.storage.failures import SPARK_ERRORS, error_text, is_process_failure
 from pfspark.sync.table.delta import text_types
 from pfspark.sync.table.delta.collisions import yielding_to_others
-from pfspark.sync.table.delta.details import CHANGE_FEED, COLUMN_MAPPING
+from pfspark.sync.table.delta.details import CHANGE_FEED, COLUMN_MAPPING, CREATED_BY
 from pfspark.sync.table.delta.layouts import Layout
 from pfspark.sync.table.delta.user_table import UserTable
 from pfspark.sync.table.delta.write_errors import TableChangedError, is_race, storable_cause
@@ -84,7 +85,21 @@ def statements_for(table: UserTable, changes: Iterable[Difference], source: Layo
 
     void = {(each.name.lower(),) for each in table.projection.fields if isinstance(each.dataType, T.NullType)}
     changes = (each._replace(is_added=False) if tuple(map(str.lower, each.path)) in void else each for each in changes)
-    return [each.statement(table.name.sql, declared(each)) for each in sorted(changes, key=lambda each: each.is_added)]
+    ordered = sorted(changes, key=lambda each: each.is_added)
+    adds_strings = any(any(text_types.strings(each.data_type)) for each in ordered)
+    resets = _without_inherited_collation(table) if adds_strings else []
+    return [*resets, *(each.statement(table.name.sql, declared(each)) for each in ordered)]
+
+
+def _without_inherited_collation(table: UserTable) -> list[str]:
+    """Return the statement that makes a copy's new strings binary, if an earlier release has let it inherit a default collation.
+
+    A default that differs from the schema's was set by the table's users, and stays.
+    """
+    inherited = table.name.schema_collation(table.spark) if CREATED_BY in table.detail.properties else None
+    clause = collations.binary_clause(inherited)
+    has_inherited = clause and collations.default_of(table.spark, "TABLE", table.name.sql) == inherited
+    return [f"ALTER TABLE {table.name.sql} {clause}"] if has_inherited else []
 
 
 def manual_remedy(*statements: str) -> str:
