@@ -5,8 +5,8 @@ from __future__ import annotations
 from dataclasses import dataclass, replace
 from typing import NamedTuple
 
-from pfspark.errors import RefusedError
 from pfspark.sync.control.options import Options
+from pfspark.sync.table.delta.constraints import UnfitExpressionError
 from pfspark.sync.table.delta.history import Commit
 from pfspark.sync.table.request import Request
 
@@ -38,7 +38,7 @@ class Attempt:
     only_appends: bool = False
     measures_rows: bool = False
     keeps_layout: bool = False
-    unfit_expression: RefusedError | None = None
+    unfit_expression: UnfitExpressionError | None = None
     unedited_copy: UneditedCopy | None = None
 
     @staticmethod
@@ -60,8 +60,9 @@ class Attempt:
 
     def checking_write(self) -> Attempt:
         """Return the attempt that follows a write with an unexpected result. It must not replace or merge the table again."""
-        if self.unfit_expression:
-            return replace(self, unfit_expression=None)
-        if self.options.reset:  # nor may it delete what the reset has spared
-            return replace(self, options=replace(self.options, reset=False, delete=False))
-        return replace(self, options=replace(self.options, refill=False, direction="receive")) if self.options.refill else self
+        options = self.options
+        if options.reset:  # nor may it delete what the reset has spared
+            options = replace(options, reset=False, delete=False)
+        elif options.refill:
+            options = replace(options, refill=False, direction="receive")
+        return replace(self, options=options, unfit_expression=None)

@@ -5,7 +5,7 @@ Each takes the `Supervisor` last, and returns what must follow.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from enum import Enum, auto
 
 from pfspark.rules.row_decisions import Situation
@@ -16,10 +16,11 @@ from pfspark.sync.table.applying.exchange import Exchange, carry_out
 from pfspark.sync.table.applying.next_state import next_state
 from pfspark.sync.table.applying.withdrawal import Withdrawal
 from pfspark.sync.table.comparing.reviews import Review, Write, basis_of
-from pfspark.sync.table.delta.constraints import UnfitExpressionError, Violation
+from pfspark.sync.table.delta.constraints import Constraint, UnfitExpressionError
 from pfspark.sync.table.delta.creation import create_empty
 from pfspark.sync.table.delta.layout_changes import LayoutChange
 from pfspark.sync.table.delta.layouts import Layout
+from pfspark.sync.table.delta.unsupported_expressions import UnsupportedConstraintsError
 from pfspark.sync.table.life import interventions
 from pfspark.sync.table.life.identity import creator_after
 from pfspark.sync.table.life.observation import Observation
@@ -118,10 +119,10 @@ def remove_parts(plan: Plan, removals: Sequence[LayoutChange], _supervisor: Supe
     return Next.ANOTHER_ATTEMPT if altering.remove_parts(plan, removals) else Next.AFTER_REFUSED_REMOVAL
 
 
-def drop_constraints(observed: Observation, unfit: Sequence[Violation], supervisor: Supervisor) -> Next:
-    """Drop the inherited constraints that the incoming rows violate at this site."""
-    assert observed.table is not None
-    unfit_parts.drop_constraints(observed.table, unfit, supervisor.log)
+def drop_constraints(observed: Observation, unfit: Mapping[Constraint, str], supervisor: Supervisor) -> Next:
+    """Drop the inherited constraints that keep the incoming rows from the table at this site."""
+    assert observed.written_table is not None
+    unfit_parts.drop_constraints(observed.written_table, unfit, supervisor.log)
     return Next.ANOTHER_ATTEMPT
 
 
@@ -159,7 +160,8 @@ def stop_write(plan: Plan, review: Review, supervisor: Supervisor) -> Next:
 def exchange_rows(exchange: Exchange, supervisor: Supervisor) -> Next:
     """Send and write the rows, and report the results. A dry run only counts.
 
-    Another attempt follows if the write was not as intended, or if edits that an overwrite has removed must be made again.
+    Another attempt follows if the write was not as intended, or if edits that an overwrite has removed must be made again. One
+    also follows if Delta has refused the write for an inherited constraint that it does not support, which is dropped first.
     """
     plan, decisions, _, replacement, held = exchange
     observed, totals, log = plan.observed, decisions.totals, supervisor.log
@@ -169,8 +171,12 @@ def exchange_rows(exchange: Exchange, supervisor: Supervisor) -> Next:
         log.counts.update(pulled=totals.sent_rows, deleted=totals.sent_deletions)
     try:
         confirmed = state if observed.options.dry_run else carry_out(exchange, state, supervisor)
+    except UnsupportedConstraintsError as error:
+        if inherited := unfit_parts.droppable(plan, error.constraints):
+            return drop_constraints(observed, inherited, supervisor)
+        raise
     except UnfitExpressionError as error:
-        if unfit_parts.may_make_plain(plan, error.constraint, held):
+        if unfit_parts.may_make_plain(plan, error, held):
             raise ReplacementNeededError(error) from error
         raise
     # If a replacement finds the right rows in the table already, they count as known instead of written.

@@ -53,8 +53,9 @@ def remove_parts(plan: Plan, removals: Sequence[LayoutChange]) -> bool:
 def add_parts(plan: Plan, state: State, log: PassLog) -> State:
     """After the rows are written, alter a copy to match its source's layout. Store and return the updated state.
 
-    A part is left out and reported once if it is unsafe, needs a table feature or new files, or if the rows violate it only
-    under this session's settings. Any other part that fails stays a problem, and each pass with work tries it again.
+    A part is left out and reported once if it is unsafe or unsupported, needs a table feature or new files, or if the rows
+    violate it only under this session's settings. Any other part that fails stays a problem, and each pass with work tries it
+    again.
     """
     assert plan.alteration is not None
     table, schema = read_written_table(plan.observed, state.table), plan.columns.schema
@@ -67,6 +68,8 @@ def add_parts(plan: Plan, state: State, log: PassLog) -> State:
     for each in layout_changes.change_layout(table, alteration.current, wanted):
         if each.has_stand_in:
             logger.warning("Table %s follows its source without %s. %s.", table.name.shown, each.description, describe)
+        elif each.is_unsupported:
+            omitted.append(each.description)
         elif (violation := _violation(table, alteration, each, plan)) and violation.session_cause:
             omitted.append(constraints.describe_unfit(violation))
         else:

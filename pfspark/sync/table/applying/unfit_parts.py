@@ -2,12 +2,12 @@
 
 Delta evaluates a CHECK constraint or a generated column in the session of whoever writes. Rows that satisfied it at their own
 site can therefore violate it here, in another time zone or ANSI mode. Some engines do not enforce the length of a
-string. Any other violation is an error.
+string. Any other violation is an error. A release of Delta can also refuse an expression that an earlier one has accepted.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from dataclasses import replace
 
 from pyspark.sql import DataFrame
@@ -20,8 +20,8 @@ from pfspark.sync.table.comparing.deletion_limit import Held
 from pfspark.sync.table.comparing.replacement import Replacement
 from pfspark.sync.table.comparing.reviews import Review
 from pfspark.sync.table.comparing.values import readable_decisions, rows_to_write
-from pfspark.sync.table.delta import constraints, layouts, schema_changes
-from pfspark.sync.table.delta.constraints import Constraint, Violation, describe_unfit
+from pfspark.sync.table.delta import constraints, expressions, layouts, schema_changes
+from pfspark.sync.table.delta.constraints import Constraint, UnfitExpressionError, Violation, describe_unfit, describe_unsupported
 from pfspark.sync.table.delta.layouts import Layout
 from pfspark.sync.table.delta.view import TableView
 from pfspark.sync.table.life import Loss
@@ -62,6 +62,9 @@ def fit_replacement(plan: Plan, decisions: Decisions, composed: PackedRows | Non
     unfit = _unfit_parts(plan, removable, wanted, _new_rows(readable_decisions(decisions), composed)) if removable else []
     wanted = wanted.without([each.constraint.part for each in unfit])
     omitted = [*replacement.omitted, *map(describe_unfit, unfit)]
+    if (refusal := plan.observed.attempt.unfit_expression) and refusal.is_unsupported:
+        wanted = wanted.without([refusal.constraint.part])
+        omitted.append(describe_unsupported(refusal.constraint.description))
     keeps_shape = table.has_shape(current, wanted, plan.columns.schema)
     if wanted.partition_columns and not (keeps_shape or table.can_be_partitioned):
         remedy = f"To get it, drop this table when its edits are sent, and then {request.commands.repeat('--refill')}"
@@ -70,43 +73,51 @@ def fit_replacement(plan: Plan, decisions: Decisions, composed: PackedRows | Non
     return replace(replacement, wanted=wanted, omitted=omitted)
 
 
-def find_unfit_constraints(plan: Plan, decisions: Decisions, composed: PackedRows | None) -> list[Violation]:
+def find_unfit_constraints(plan: Plan, decisions: Decisions, composed: PackedRows | None) -> dict[Constraint, str]:
     """Return the inherited constraints to drop, because the rows to write may violate them only under this session's settings.
 
-    Raise RefusedError if a row violates any other constraint of the table.
+    Each has a phrase that describes it. Raise RefusedError if a row violates any other constraint of the table.
     """
     table = plan.observed.table
     if not (table and decisions.totals.written and (required := [*constraints.of_table(table)])):
-        return []
+        return {}
     rows = constraints.with_collations(_new_rows(decisions, composed), plan.columns.schema, layouts.read_texts(table))
     found = constraints.violations(required, rows, plan.columns.schema, plan.columns.key)
     for each in found:
         if not (each.session_cause and _is_inherited(plan, table, each.constraint)):
             raise constraints.refusal(table.name, each)
-    return found
+    return {each.constraint: describe_unfit(each) for each in found}
 
 
-def drop_constraints(table: TableView, unfit: Iterable[Violation], log: PassLog) -> None:
-    """Drop from the table the constraints that `find_unfit_constraints` has returned, and report each."""
-    for each in unfit:
-        failure = f"refuses the rows of other sites, and must do without {describe_unfit(each)}. That has failed"
-        schema_changes.alter(table, [f"ALTER TABLE {table.name.sql} {each.constraint.removal}"], failure)
-        log.report(Notice(f"it goes on without {describe_unfit(each)}", describe_table(table.name.sql)))
+def droppable(plan: Plan, unsupported: Iterable[Constraint]) -> dict[Constraint, str]:
+    """Return the inherited ones among some constraints that Delta does not support, each with a phrase that describes it."""
+    table = plan.observed.written_table
+    return {each: describe_unsupported(each.description) for each in unsupported if table and _is_inherited(plan, table, each)}
 
 
-def may_make_plain(plan: Plan, constraint: Constraint, held: Held) -> bool:
+def drop_constraints(table: TableView, unfit: Mapping[Constraint, str], log: PassLog) -> None:
+    """Drop from the table the constraints that `find_unfit_constraints` or `droppable` has returned, and report each."""
+    for constraint, description in unfit.items():
+        failure = f"refuses the rows of other sites, and must do without {description}. That has failed"
+        schema_changes.alter(table, [f"ALTER TABLE {table.name.sql} {constraint.removal}"], failure)
+        log.report(Notice(f"it goes on without {description}", describe_table(table.name.sql)))
+
+
+def may_make_plain(plan: Plan, refusal: UnfitExpressionError, held: Held) -> bool:
     """Return whether the table may be replaced with the replicated one, to get rid of a generated column's expression.
 
-    The table must have inherited it, and the call must be free to write all incoming changes. Nor may users write the table,
-    because their next insertion would leave the column null.
+    Unless the user has asked for a refill, the table must have inherited it, and the call must be free to write all incoming
+    changes. Nor may users write the table, because their next insertion would leave the column null.
     """
     observed = plan.observed
     table, options, attempt, sets = observed.table, observed.options, observed.attempt, observed.listing.all_sets
+    if options.refill:
+        return refusal.is_unsupported and not attempt.unfit_expression  # `fit_replacement` has seen to any other
     has_sent_rows = any(each.manifest.has_had_versions and each.manifest.store == observed.request.store.name for each in sets)
     if has_sent_rows or has_unsent_edits(observed):
         return False
     is_free = options.receives and options.delete and not (held.by_direction or attempt.only_appends or attempt.unfit_expression)
-    return bool(table and is_free and plan.situation is Situation.ROUTINE and _is_inherited(plan, table, constraint))
+    return bool(table and is_free and plan.situation is Situation.ROUTINE and _is_inherited(plan, table, refusal.constraint))
 
 
 def require_lossless(plan: Plan, decisions: Decisions, review: Review | None) -> None:
@@ -115,7 +126,7 @@ def require_lossless(plan: Plan, decisions: Decisions, review: Review | None) ->
     Nobody has asked for it, so it is never held: a rejection would replace the tables of the other sites.
     """
     observed, table = plan.observed, plan.observed.outdated_table
-    if not (table and (refusal := observed.attempt.unfit_expression)):
+    if observed.options.refill or not (table and (refusal := observed.attempt.unfit_expression)):
         return
     listing, former, rows = observed.listing, observed.former_state, table.count_rows()
     # A pruned change set lacks the rows whose later versions may not have arrived.
@@ -129,7 +140,10 @@ def _is_inherited(plan: Plan, table: TableView, constraint: Constraint) -> bool:
     """Return whether the table is a copy, and the site that supplies its layout has the same constraint."""
     is_source = any(each.layout for each in plan.writer.change_sets)
     of_source = constraints.of_layout(plan.observed.listing.layout or Layout())
-    return not is_source and constraint in of_source and is_created_by_sync(table)
+    # Engines store the same constraint with different spaces.
+    conditions = {each.part: expressions.with_uniform_spaces(each.condition) for each in of_source}
+    is_same = conditions.get(constraint.part) == expressions.with_uniform_spaces(constraint.condition)
+    return not is_source and is_same and is_created_by_sync(table)
 
 
 def _new_rows(decisions: Decisions, composed: PackedRows | None) -> DataFrame:

@@ -54,12 +54,15 @@ class Constraint(NamedTuple):
 
 
 class UnfitExpressionError(UnresolvedError):
-    """A generated column refuses a row that may have been written in another session. Only an overwrite makes it plain."""
+    """A generated column refuses a row that may have been written in another session. Only an overwrite makes it plain.
 
-    def __init__(self, message: str, constraint: Constraint) -> None:
+    If Delta does not support its expression (`is_unsupported`), it refuses every row, although they satisfy it.
+    """
+
+    def __init__(self, message: str, constraint: Constraint, *, is_unsupported: bool = False) -> None:
         remedy = "To make the column a plain one instead, by replacing this table's rows with the replicated ones"
         super().__init__(message, lambda commands: f"{remedy}, {commands.repeat('--refill')}")
-        self.constraint = constraint
+        self.constraint, self.is_unsupported = constraint, is_unsupported
 
 
 class Violation(NamedTuple):
@@ -174,6 +177,11 @@ def describe_unfit(violation: Violation) -> str:
     if not violation.constraint.has_expression:
         return f"a length that the replicated rows do not have: {violation.finding}"
     return f"an expression that the replicated rows do not satisfy here: {violation.finding}. {violation.session_cause}"
+
+
+def describe_unsupported(subject: str) -> str:
+    """Return a phrase for messages about a constraint that is left out, because Delta refuses its expression."""
+    return f"{subject}, which this release of Delta does not support"
 
 
 def require_no_hidden_nulls(table: UserTable, rows: DataFrame, schema: T.StructType, key: Sequence[str]) -> None:

@@ -17,13 +17,13 @@ from pfspark.errors import RefusedError
 from pfspark.spark.runtime.quiet_logging import suppress_error_logs
 from pfspark.storage.delta.quoting import column, literal, table_properties
 from pfspark.storage.failures import SPARK_ERRORS, is_process_failure, short_cause
-from pfspark.sync.table.delta import schema_changes, text_types
+from pfspark.sync.table.delta import constraints, schema_changes, text_types
 from pfspark.sync.table.delta.collisions import yielding_to_others
 from pfspark.sync.table.delta.details import APPEND_ONLY, COLUMN_MAPPING, CONSTRAINT_PREFIX, is_constraint
 from pfspark.sync.table.delta.layouts import Layout, has_not_null_check, not_null_check, read_layout
 from pfspark.sync.table.delta.names import TableName
 from pfspark.sync.table.delta.user_table import UserTable
-from pfspark.sync.table.delta.write_errors import TableChangedError, is_race, storable_cause
+from pfspark.sync.table.delta.write_errors import TableChangedError, is_race, is_unsupported_expression, storable_cause
 from pfspark.sync.table.rows import columns
 
 logger = logging.getLogger(__name__)
@@ -70,11 +70,22 @@ class TypeChange(NamedTuple):
 
 
 class Omission(NamedTuple):
-    """A change that has failed. Its `description` has the cause and a remedy, unless the table `has_stand_in` for the `part`."""
+    """A change that has failed. Its `description` has the cause and a remedy.
+
+    There is no remedy if the table `has_stand_in` for the `part`, or if its expression `is_unsupported` by this Delta.
+    """
 
     part: str
     description: str
     has_stand_in: bool = False
+    is_unsupported: bool = False
+
+
+class Failure(NamedTuple):
+    """The `error` of a statement, and its `cause` as text that may be stored."""
+
+    error: BaseException
+    cause: str
 
 
 @contextmanager
@@ -243,26 +254,28 @@ def make_changes(table: UserTable, changes: Sequence[LayoutChange]) -> list[Omis
     def statements(clauses: Sequence[str]) -> list[str]:
         return [f"ALTER TABLE {table.name.sql} {each}" for each in clauses]
 
-    def failure_of(clauses: Sequence[str]) -> str | None:
+    def failure_of(clauses: Sequence[str]) -> Failure | None:
         with yielding_to_others(table):
             return first_failure(table.spark, table.name, *statements(clauses))
 
     omitted = []
     for each in changes:
-        if (cause := failure_of(each.clauses)) is None:
+        if (failure := failure_of(each.clauses)) is None:
             continue
-        if each.fallback and failure_of(each.fallback) is None:
+        if is_unsupported_expression(failure.error):
+            omitted.append(Omission(each.part, constraints.describe_unsupported(each.subject), is_unsupported=True))
+        elif each.fallback and failure_of(each.fallback) is None:
             omitted.append(Omission(each.part, f"{each.subject} (a CHECK constraint enforces it instead)", has_stand_in=True))
         else:
             remedy = schema_changes.manual_remedy(*statements(each.fallback or each.clauses))
-            omitted.append(Omission(each.part, f"{each.subject} ({cause}). {remedy}"))
+            omitted.append(Omission(each.part, f"{each.subject} ({failure.cause}). {remedy}"))
     return omitted
 
 
-def first_failure(spark: SparkSession, table: TableName | None, *statements: str) -> str | None:
-    """Run statements until one fails, and return the cause of that failure, or None if all have succeeded.
+def first_failure(spark: SparkSession, table: TableName | None, *statements: str) -> Failure | None:
+    """Run statements until one fails, and return that failure, or None if all have succeeded.
 
-    `table` is the one that they change, or None if they create one, which has no local columns to quote.
+    `table` is the one that they change, or None if the cause will not be stored.
 
     Raises:
         TableChangedError: If the cause is a concurrent statement.
@@ -276,5 +289,5 @@ def first_failure(spark: SparkSession, table: TableName | None, *statements: str
             raise
         if is_race(error):
             raise TableChangedError from error
-        return storable_cause(error, table)
+        return Failure(error, storable_cause(error, table))
     return None

@@ -19,7 +19,7 @@ from pfspark.spark.runtime.tuning import limiting_file_rows, without_char_paddin
 from pfspark.spark.scratch.checkpoint import rebound
 from pfspark.storage.delta.quoting import column, literal
 from pfspark.storage.failures import SPARK_ERRORS, error_text, is_write_conflict, short_cause
-from pfspark.sync.table.delta import constraints, local_columns, nested_nulls, schema_changes
+from pfspark.sync.table.delta import constraints, local_columns, nested_nulls, schema_changes, unsupported_expressions
 from pfspark.sync.table.delta.collisions import yielding_to_others
 from pfspark.sync.table.delta.user_table import UserTable
 from pfspark.sync.table.delta.write_errors import (
@@ -28,6 +28,7 @@ from pfspark.sync.table.delta.write_errors import (
     is_failed_expression,
     is_race,
     is_refusal,
+    is_unsupported_expression,
     storable_cause,
 )
 from pfspark.sync.table.delta.writes import ROWS_PER_FILE, Writes
@@ -308,6 +309,8 @@ def explaining_failures(table: UserTable, writes: Writes) -> Iterator[None]:
             ) from error
         if remedy := schema_changes.feature_remedy(table, error):
             raise RefusedError(f"Table {table.name.shown} lacks a feature that the replicated columns need. {remedy}") from error
+        if is_unsupported_expression(error):
+            raise unsupported_expressions.refusal(writes.rows.sparkSession, table, error) from error
         may_be_violation = is_refusal(error) or is_failed_expression(error)
         if may_be_violation and (refusal := constraints.find_refusal(table, writes.new_rows, writes.schema, writes.key)):
             raise refusal from error

@@ -27,6 +27,9 @@ _RACE = re.compile(
 _REFUSAL = re.compile(
     _CONDITION.format(r"DELTA_\w*(?:CONSTRAINT|INVARIANT|EXCEED_CHAR_VARCHAR|APPEND_ONLY|IDENTITY_COLUMNS)|EXCEED_LIMIT_LENGTH")
 )
+_UNSUPPORTED_EXPRESSION = re.compile(
+    _CONDITION.format("DELTA_(?:UNSUPPORTED_EXPRESSION|(?:UDF|AGGREGATE|NON_DETERMINISTIC_EXPRESSION)_IN)_CHECK_CONSTRAINT")
+)
 _INVALID_EXPRESSION = re.compile(_CONDITION.format("DATATYPE_MISMATCH|UNRESOLVED_(?:COLUMN|ROUTINE)|WRONG_NUM_ARGS|PARSE_SYNTAX"))
 _INVALID_VALUE = re.compile(r"SQLSTATE: (?:22\w{3}|P0001)\b")
 """The states of a data exception, such as in a cast or a division, and of `raise_error`."""
@@ -73,6 +76,11 @@ def is_raised(error: BaseException, start: str) -> bool:
 def is_refusal(error: BaseException) -> bool:
     """Return whether a constraint or a property of the table has refused a row."""
     return _REFUSAL.search(error_text(error)) is not None
+
+
+def is_unsupported_expression(error: BaseException) -> bool:
+    """Return whether Delta has refused the expression of a constraint or a generated column itself, whatever the rows are."""
+    return _UNSUPPORTED_EXPRESSION.search(error_text(error)) is not None
 
 
 def storable_cause(error: BaseException, table: TableName | None = None) -> str:
