@@ -14,6 +14,18 @@ from tests.support.table_sync import OLD, at_write
 pytestmark = [pytest.mark.integration, pytest.mark.data_loss]
 
 NAME = TableName("sales.t", "`main`.`sales`.`t`", None)
+TAGS = {
+    "catalog_tags(catalog_name, tag_name, tag_value)": "VALUES ('main', 'tier', 'secret'), ('main', 'owner', '')",
+    "schema_tags(catalog_name, schema_name, tag_name, tag_value)": "VALUES ('main', 'sales', 'tier', 'open')",
+    "table_tags(catalog_name, schema_name, table_name, tag_name, tag_value)": "VALUES ('main', 'sales', 'u', 'tier', 'secret')",
+    "column_tags(catalog_name, schema_name, table_name, column_name, tag_name, tag_value)": (
+        "VALUES ('main', 'sales', 't', 'mail', 'pii', ''), ('main', 'sales', 'u', 'number', 'card', '')"
+    ),
+    "columns(table_catalog, table_schema, table_name, column_name)": (
+        "VALUES ('main', 'sales', 't', 'id'), ('main', 'sales', 't', 'Mail')"
+    ),
+}
+"""The queries that stand in for the views of the information schema."""
 
 
 def failing(message):
@@ -30,7 +42,8 @@ def answering(spark, monkeypatch, *queries):
 
 def test_table_is_refused_if_it_has_policies_or_these_cannot_be_listed(spark, monkeypatch):
     grant = "VALUES ('readers', 'GRANT')"
-    session = answering(spark, monkeypatch, grant, f"{grant}, ('hide', 'COLUMN_MASK')", "TABLE denied", failing("503"), grant)
+    masked = f"{grant}, ('hide', 'COLUMN_MASK')"
+    session = answering(spark, monkeypatch, grant, masked, *["TABLE denied"] * 2, failing("503"), grant)
     policies.require_no_policies(session, NAME)
     with pytest.raises(RefusedError, match="has the policies hide\\."):
         policies.require_no_policies(session, NAME)
@@ -38,6 +51,74 @@ def test_table_is_refused_if_it_has_policies_or_these_cannot_be_listed(spark, mo
         with pytest.raises(RefusedError, match=r"cannot be listed.*Grant READ METADATA"):
             policies.require_no_policies(session, NAME)
     policies.require_no_policies(session, NAME)
+
+
+def with_policies(spark, monkeypatch, listed, described, tags=TAGS):
+    """Return a session on Databricks, and the statements that it runs. Its user is a member of `account users` and `jobs`.
+
+    `described` has the fields of each policy that may be read, by the end of the statement that describes it.
+    """
+    session, statements = spark.newSession(), []
+    sql, views = session.sql, "`main`.`information_schema`."
+    common = ", ".join(f"{name} AS ({query})" for name, query in tags.items())
+
+    def answer(text):
+        statements.append(text)
+        if text.startswith("SHOW EFFECTIVE"):
+            return sql(f"VALUES {', '.join(listed)}")
+        if text.startswith("DESCRIBE POLICY"):
+            fields = described.get(text.removeprefix("DESCRIBE POLICY "))
+            return sql(f"VALUES {', '.join(map(repr, fields.items()))}" if fields else "TABLE denied")
+        if views in text:
+            return sql(f"WITH {common} {text.replace(views, '')}")
+        return sql(text.replace("is_account_group_member(", "array_contains(array('account users', 'jobs'), "))
+
+    monkeypatch.setattr(session, "sql", answer, raising=False)
+    monkeypatch.setenv("DATABRICKS_RUNTIME_VERSION", "19.0")
+    return session, statements
+
+
+@pytest.mark.exhaustive
+def test_inherited_policy_refuses_a_table_only_if_it_may_apply(spark, monkeypatch):
+    [(user,)] = spark.sql("SELECT current_user()").collect()
+    everyone = {"To Principals": "account users"}
+    described = {
+        "`other_tag` ON CATALOG `main`": everyone | {"Match Columns": "has_tag('card') AS c", "  On Column": "c"},
+        "`overridden` ON SCHEMA `main`.`sales`": everyone | {"When Condition": "has_tag_value('tier', 'secret')"},
+        "`other_users` ON METASTORE": {"To Principals": "analysts, a@example.com"},
+        "`spares_group` ON TABLE `main`.`sales`.`t`": everyone | {"Except Principals": "admins, jobs"},
+        "`spares_user` ON CATALOG `main`": everyone | {"Except Principals": user},
+        "`mask` ON CATALOG `main`": everyone | {"When Condition": "has_tag('owner')", "Match Columns": "hasTag('pii') AS c"},
+    }
+    scopes = {"overridden": "'main', 'sales', NULL", "other_users": "NULL, NULL, NULL", "spares_group": "'main', 'sales', 't'"}
+
+    def check(*names, tags=TAGS, **options):
+        listed = [f"('{each}', 'COLUMN_MASK', {scopes.get(each, "'main', NULL, NULL")}, '')" for each in names]
+        session, statements = with_policies(spark, monkeypatch, ["('d', 'DENY', 'main', '', '', '')", *listed], described, tags)
+        policies.require_no_policies(session, NAME, **options)
+        return statements
+
+    assert len(check()) == len(check(is_exempt=True)) == 1
+    statements = check("other_tag", "overridden", "other_users", "spares_group", "spares_user")
+    assert sum("information_schema" in each for each in statements) == 1
+    for options in {}, {"is_exempt": True}:
+        with pytest.raises(RefusedError, match=r"has the policies mask\. They apply"):
+            check("mask", "unreadable", **options)
+    hidden = {name: f"{query} LIMIT 0" for name, query in TAGS.items()}
+    for name, tags in ("unreadable", TAGS), ("other_tag", hidden), ("other_tag", {"denied": "SELECT 1"}):
+        with pytest.raises(RefusedError, match=rf"has the policies {name}\. pfspark cannot tell"):
+            check(name, tags=tags)
+        check(name, tags=tags, is_exempt=True)
+
+
+@pytest.mark.exhaustive
+def test_exemption_covers_no_failure_that_may_pass(spark, monkeypatch):
+    timeout = failing("Read timed out")
+    session = answering(spark, monkeypatch, "TABLE denied", timeout, "VALUES ('hide', 'ROW_FILTER')", timeout)
+    policies.require_no_policies(session, NAME, is_exempt=True)
+    for _ in range(2):
+        with pytest.raises(Exception, match="Read timed out"):
+            policies.require_no_policies(session, NAME, is_exempt=True)
 
 
 @pytest.mark.exhaustive

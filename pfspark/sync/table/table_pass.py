@@ -106,8 +106,8 @@ def _make_attempt(observed: Observation, supervisor: Supervisor) -> Next:
     if not isinstance(chosen, Plan):
         return chosen(supervisor)
     supervisor.renew()
-    if chosen.observed.written_table and not request.is_policy_exempt:
-        policies.require_no_policies(request.store.tables.spark, request.name)
+    if chosen.observed.written_table:
+        policies.require_no_policies(request.store.tables.spark, request.name, is_exempt=request.is_policy_exempt)
     with _sending_if_refused(chosen.observed):
         return deciding.for_rows(chosen, supervisor.holds)(supervisor)
 
