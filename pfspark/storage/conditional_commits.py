@@ -9,10 +9,8 @@ import logging
 import re
 import threading
 import uuid
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
-
-from py4j.java_gateway import JavaClass
 
 from pfspark.spark.runtime.external_session import is_classic
 from pfspark.spark.runtime.file_systems import HadoopApi
@@ -78,10 +76,9 @@ def commits_conditionally(spark: SparkSession, directory: str) -> bool:
 
 def _probe(spark: SparkSession, directory: str) -> bool:
     """Return whether Delta chooses the conditional store, and the server obeys it. Some imitations of S3 ignore the condition."""
-    store: Any = getattr(spark._jvm, CONDITIONAL_STORE)
-    if not isinstance(store, JavaClass):
-        return False
     api = HadoopApi(spark)
+    if (store := api.find_class(CONDITIONAL_STORE)) is None:
+        return False
     files, path = api.file_system(directory), api.path(f"{directory}/_pfspark_probe_{uuid.uuid4().hex}")
     if not store.hasNativeWriteCapabilities(files, files.makeQualified(path)):
         return False

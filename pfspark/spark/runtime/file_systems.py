@@ -55,9 +55,15 @@ class HadoopApi:
     """The file API of a session that `has_hadoop_access`. `path` converts a URL to a Hadoop path."""
 
     def __init__(self, spark: SparkSession) -> None:
-        jvm: Any = spark._jvm
-        self._session, self._apache = spark._jsparkSession, jvm.org.apache
+        self._jvm: Any = spark._jvm
+        self._session, self._apache = spark._jsparkSession, self._jvm.org.apache
         self.path = self._apache.hadoop.fs.Path
+
+    def find_class(self, name: str) -> Any | None:
+        """Return a class of the JVM, or None if the session lacks it."""
+        from py4j.java_gateway import JavaClass  # this module must load without Spark
+
+        return found if isinstance(found := getattr(self._jvm, name), JavaClass) else None
 
     def file_system(self, url: str) -> Any:
         """Return the file system of a URL, with the session's settings, including those that were set after its start."""
