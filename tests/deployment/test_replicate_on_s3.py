@@ -58,7 +58,6 @@ def test_schema_of_a_metastore_and_a_directory_stay_equal(s3_server, s3_jars, tm
     buckets = [s3_server.create_bucket(f"{site}-data") for site in ("eu", "us")]
     settings = s3.spark_settings(s3_server.endpoint) | {
         **s3.FEWER_REQUESTS,
-        "spark.hadoop.delta.enableFastS3AListFrom": "true",
         "spark.sql.catalogImplementation": "hive",
         "spark.hadoop.javax.jdo.option.ConnectionURL": f"jdbc:derby:{tmp_path}/metastore;create=true",
         "spark.sql.warehouse.dir": "s3a://eu-data/warehouse",
