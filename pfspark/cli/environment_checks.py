@@ -15,6 +15,7 @@ from pfspark.cli import class_archive
 from pfspark.config import presence
 from pfspark.errors import LakeError, PfsparkError
 from pfspark.spark import session
+from pfspark.spark.execution import small
 from pfspark.spark.runtime import installation, temp_dirs, tuning
 from pfspark.spark.runtime.external_session import external_session_variable
 
@@ -56,6 +57,8 @@ def run_checks(lake: str | None = None, *, prepare: bool = False) -> Iterator[Ch
         yield Check("Delta", None, "skipped: no known writable location for a test table")
     else:
         yield _check("Delta", lambda: _write_and_read(opened[0]))
+    if opened:
+        yield _check_plan_reuse(opened[0])
     if lake and opened:
         yield _check("lake", lambda: _open_lake(opened[0], lake))
         yield from _check_storage(opened[0], lake)
@@ -129,6 +132,14 @@ def _write_and_read(spark: SparkSession) -> str:
     if read != [0, 1, 2]:
         raise LakeError(f"A test table containing 0, 1, 2 was read back as {read}. Check Spark and the disk before using a lake.")
     return f"wrote and read a test table in {time.monotonic() - started:.1f} s"
+
+
+def _check_plan_reuse(spark: SparkSession) -> Check:
+    """Without plan reuse, results are the same, so that is no failure unless its setting is invalid."""
+    checked = _check("plan reuse", lambda: small.reason_for_no_reuse(spark) or "on")
+    if checked.ok and checked.saw != "on":
+        return Check(checked.name, None, "off, so a small change takes about twice the CPU time", f"Cause: {checked.saw}.")
+    return checked
 
 
 def _open_lake(spark: SparkSession, lake: str) -> str:

@@ -22,7 +22,7 @@ def test_healthy_machine_passes_all_checks(spark: SparkSession, tmp_path: Path, 
     monkeypatch.setenv("HOME", str(tmp_path))  # ignore this machine's local Maven repository
     checks = list(environment_checks.run_checks())
     assert [check.name for check in checks] == [
-        "Python", "Spark", "Java", "Delta's jars", "local Maven folder", "class archive", "session", "Delta",
+        "Python", "Spark", "Java", "Delta's jars", "local Maven folder", "class archive", "session", "Delta", "plan reuse",
     ]  # fmt: skip
     assert [check for check in checks if check.name != "class archive" and (not check.ok or check.todo)] == []
     assert checks[1].saw.startswith("pyspark 4.3.0, delta-spark 4.5.0")
@@ -89,8 +89,16 @@ def test_session_failure_skips_dependent_checks(spark: SparkSession) -> None:
 def test_external_spark_skips_installation_checks(spark: SparkSession, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("DATABRICKS_RUNTIME_VERSION", "18.0")
     checks = by_name()
-    assert list(checks) == ["Python", "Spark", "session", "Delta"]
+    assert list(checks) == ["Python", "Spark", "session", "Delta", "plan reuse"]
     assert (checks["Spark"].ok, checks["session"].ok, checks["Delta"].ok) == (None, True, None)
+
+
+@pytest.mark.integration
+def test_plan_reuse_that_is_off_is_reported_with_its_cause(spark: SparkSession, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("DATABRICKS_RUNTIME_VERSION", "18.0")
+    check = by_name()["plan reuse"]
+    assert check.ok is None and check.saw.startswith("off")
+    assert "not tested on Databricks Runtime 18.0. To try it, set spark.pfspark.planReuse.enabled to true" in check.todo
 
 
 def test_error_without_message_is_reported_by_type() -> None:

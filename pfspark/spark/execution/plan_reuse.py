@@ -44,6 +44,7 @@ class PlanReuse:
         self.cache: prepared.PlanCache | None = None
         self._is_checked = False
         self._logged_obstacle: str | None = None
+        self._failure: str | None = None
         self._lock = Lock()
 
     def start(self, spark: SparkSession) -> prepared.PlanCache | None:
@@ -60,6 +61,10 @@ class PlanReuse:
                     self._self_check()
                 self._is_checked = True
             return self.cache
+
+    def reason_off(self, spark: SparkSession) -> str | None:
+        """Return why the session does not reuse plans, or None if it does. This runs the self-check if that is due."""
+        return None if self.start(spark) else _obstacle(spark) or self._failure
 
     @contextmanager
     def guarding(self, *steps: Step) -> Iterator[None]:
@@ -87,7 +92,7 @@ class PlanReuse:
             self.cache = cache
 
     def _turn_off(self, cause: str) -> None:
-        self.cache = None
+        self.cache, self._failure = None, cause
         logger.warning(
             "Plans are not reused, so small rounds are slower. To skip the attempt, set %s to false. Cause: %s", SETTING, cause
         )

@@ -122,6 +122,14 @@ def collect(spark: SparkSession, step: Step) -> pa.Table:
     return children.collect(step)
 
 
+def reason_for_no_reuse(spark: SparkSession) -> str | None:
+    """Return why a session plans each small step again, or None if it reuses the plans."""
+    if not is_classic(spark):
+        return "a Spark Connect client cannot keep plans"
+    with keeping_active_session():
+        return _children(spark).reuse.reason_off(spark)
+
+
 def can_share_job(spark: SparkSession, step: Step) -> bool:
     """Return whether a step of a classic session has a prepared plan that `collect_together` can run in one job with others."""
     cache = _children(spark).reuse.cache
