@@ -22,22 +22,26 @@ class _Sampler:
     def __init__(self) -> None:
         self._ticks: dict[tuple[int, int], int] = {}
         """The last sampled time of each process, by its ID and start time. It excludes children, which have their own entries."""
+        self._strangers: set[int] = set()
+        """The running processes that are no descendants. Reading them all each time would slow down the tests."""
         self._lock = threading.Lock()
         threading.Thread(target=self._keep_sampling, daemon=True).start()
 
     def sample(self) -> float:
         with self._lock:
-            children = defaultdict(list)
-            for name in filter(str.isdigit, os.listdir("/proc")):
+            children, running = defaultdict(list), {*map(int, filter(str.isdigit, os.listdir("/proc")))}
+            for process in running - self._strangers:
                 with suppress(FileNotFoundError, ProcessLookupError):  # it has ended since the listing
-                    fields = Path("/proc", name, "stat").read_text().rpartition(")")[2].split()
-                    parent = None if int(name) == os.getpid() else int(fields[1])
-                    children[parent].append((int(name), int(fields[19]), int(fields[11]) + int(fields[12])))
+                    fields = Path(f"/proc/{process}/stat").read_bytes().rpartition(b")")[2].split()
+                    parent = None if process == os.getpid() else int(fields[1])
+                    children[parent].append((process, int(fields[19]), int(fields[11]) + int(fields[12])))
             pending = children[None]
             while pending:
                 process, started, ticks = pending.pop()
                 self._ticks[process, started] = ticks
+                running.remove(process)
                 pending += children[process]
+            self._strangers = running
             return sum(self._ticks.values()) / os.sysconf("SC_CLK_TCK")
 
     def _keep_sampling(self) -> None:
