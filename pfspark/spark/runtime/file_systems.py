@@ -55,8 +55,8 @@ class HadoopApi:
     """The file API of a session that `has_hadoop_access`. `path` converts a URL to a Hadoop path."""
 
     def __init__(self, spark: SparkSession) -> None:
-        self._jvm: Any = spark._jvm
-        self._session, self._apache = spark._jsparkSession, self._jvm.org.apache
+        jvm: Any = spark._jvm
+        self._jvm, self._session, self._apache = jvm, spark._jsparkSession, jvm.org.apache
         self.path = self._apache.hadoop.fs.Path
 
     def find_class(self, name: str) -> Any | None:
