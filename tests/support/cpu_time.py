@@ -10,6 +10,7 @@ import time
 from collections import defaultdict
 from contextlib import suppress
 from functools import cache
+from os import listdir  # some tests replace `os.listdir`, while the thread goes on
 from pathlib import Path
 
 import pytest
@@ -29,7 +30,7 @@ class _Sampler:
 
     def sample(self) -> float:
         with self._lock:
-            children, running = defaultdict(list), {*map(int, filter(str.isdigit, os.listdir("/proc")))}
+            children, running = defaultdict(list), {*map(int, filter(str.isdigit, listdir("/proc")))}
             for process in running - self._strangers:
                 with suppress(FileNotFoundError, ProcessLookupError):  # it has ended since the listing
                     fields = Path(f"/proc/{process}/stat").read_bytes().rpartition(b")")[2].split()
