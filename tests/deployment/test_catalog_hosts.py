@@ -13,8 +13,8 @@ MAX_QUERIES = {"sending pass": 30, "sending round": 30, "pulling round": 40, "wr
 """The limits for one changed row. Each has two to spare: a new cycle takes a commit, and a slow step another check."""
 
 
-def run_script(service, name):
-    command = compute.command("serverless", service, Path(compute.__file__).with_name(name))
+def run_script(service, name, kind="serverless"):
+    command = compute.command(kind, service, Path(compute.__file__).with_name(name))
     done = subprocess.run(command, env=environment(), capture_output=True, text=True)
     assert done.returncode == 0, done.stderr[-5000:]
     print(done.stdout)
@@ -28,7 +28,7 @@ def seen(service):
 
 @pytest.mark.integration
 def test_table_of_a_schema_is_copied_and_updated(service):
-    seen = run_script(service, "catalog_schema.py")
+    seen = run_script(service, "catalog_schema.py", "interpreting")
     assert seen["results"] == [{"rows_sent": 3}, {"rows_written": 3}, {"rows_sent": 1}, {"rows_written": 1}]
     assert seen["rows"] == [[0, "old", "[1]"], [1, "new", "[1]"], [2, "old", "[1]"]]
 

@@ -71,7 +71,6 @@ def test_item_is_replicated(replication):
     assert (replication.module, replication.items, replication.converged) == ("pyspark.sql.connect.dataframe", ["first"], True)
 
 
-@pytest.mark.exhaustive
 @pytest.mark.data_loss
 def test_lost_message_is_backfilled(backfill):
     assert {"0x8", "0x80000004"} <= backfill.types

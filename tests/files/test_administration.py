@@ -176,7 +176,7 @@ def test_pass_that_cannot_see_held_deletions_leaves_them_held(lake, tree, monkey
 
 
 @pytest.mark.exhaustive
-def test_files_of_a_killed_pass_are_logged_once(lake, tmp_path, monkeypatch, caplog):
+def test_files_of_a_killed_pass_are_logged_once(lake, tmp_path, monkeypatch, caplog, as_shipped):
     def die_after_second_batch(*args):
         changed = change_files(*args)
         if len(contents(share)) == 2:

@@ -128,7 +128,7 @@ def assert_recovers(sites):
         assert failed_checks(sites[host]) == set()
 
 
-@pytest.mark.exhaustive
+@pytest.mark.integration
 @pytest.mark.data_loss
 def test_hosts_converge_after_kills_around_the_commit_of_a_pull(sites):
     points = [("after content", 1), BEFORE_COMMIT, AFTER_COMMIT]

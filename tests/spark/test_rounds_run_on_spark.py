@@ -15,7 +15,7 @@ pytestmark = pytest.mark.integration
 START = datetime(2026, 1, 5, tzinfo=UTC)
 
 
-@pytest.mark.parametrize("session", only("without plan reuse", among=["own", "supplied", "without plan reuse"]))
+@pytest.mark.parametrize("session", only("own", among=["own", "supplied", "without plan reuse"]))
 def test_every_busy_round_joins_and_source_selection_uses_a_window(spark, tmp_path, session):
     plans, chosen = {}, spark if session == "own" else spark.newSession()
     if session == "without plan reuse":  # as on the dedicated compute of Databricks

@@ -2,9 +2,11 @@
 
     python -P compute.py dedicated SETTINGS_JSON SCRIPT [ARGUMENT ...]
     python -P compute.py serverless URL SCRIPT [ARGUMENT ...]
+    python -P compute.py interpreting URL SCRIPT [ARGUMENT ...]
 
 Dedicated compute has a classic session. Serverless compute has a Spark Connect session that cannot be cloned, and that generates
-code as Spark does by default. It also has the restrictions of `managed_tables.py`.
+code as Spark does by default. It also has the restrictions of `managed_tables.py`. `interpreting` is the same with the server's
+own settings for plans, which takes less time.
 
 The script gets the global `calls`, which grows by one entry for each Py4J call or Connect query.
 This file does not import pfspark, so that it can run any release.
@@ -26,7 +28,7 @@ SPARK_DEFAULTS = {
 
 def command(kind, session, script, *arguments):
     """Return the command line that runs a script. `session` has the settings or the URL."""
-    return [sys.executable, "-P", __file__, kind, session if kind == "serverless" else json.dumps(session), script, *arguments]
+    return [sys.executable, "-P", __file__, kind, json.dumps(session) if kind == "dedicated" else session, script, *arguments]
 
 
 def counted(owner, method):
@@ -47,25 +49,30 @@ def dedicated(settings):
     return SparkSession.builder.config(map=json.loads(settings)).getOrCreate(), counted(GatewayClient, "send_command")
 
 
-def serverless(url):
+def interpreting(url):
     os.environ["SPARK_REMOTE"] = url
     from pyspark.sql import SparkSession
     from pyspark.sql.connect.client import SparkConnectClient
 
     spark = SparkSession.builder.getOrCreate()
     del type(spark).cloneSession
+    return spark, counted(SparkConnectClient, "_execute_plan_request_with_metadata")
+
+
+def serverless(url):
+    spark, calls = interpreting(url)
     for name, value in SPARK_DEFAULTS.items():
         spark.conf.set(name, value)
-    return spark, counted(SparkConnectClient, "_execute_plan_request_with_metadata")
+    return spark, calls
 
 
 if __name__ == "__main__":
     _, kind, session, *sys.argv = sys.argv
-    spark, calls = {"dedicated": dedicated, "serverless": serverless}[kind](session)
+    spark, calls = {"dedicated": dedicated, "serverless": serverless, "interpreting": interpreting}[kind](session)
     os.environ["DATABRICKS_RUNTIME_VERSION"] = "19.0"
     try:
         with ExitStack() as restrictions:
-            if kind == "serverless":
+            if kind != "dedicated":
                 managed = runpy.run_path(os.path.join(os.path.dirname(__file__), "managed_tables.py"))
                 restrictions.enter_context(managed["hiding_files"](spark, lambda path: ".db/" in path))
                 restrictions.enter_context(managed["enforcing_retention"](spark))

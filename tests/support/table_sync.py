@@ -20,6 +20,7 @@ from pfspark.model.constants import ROW_BATCH
 from pfspark.query.syncs import sync_health
 from pfspark.query.syncs.sync_health import TableSum
 from pfspark.sync.table.delta import table_writes
+from tests.support.shortcuts import assert_no_shortcuts
 from tests.support.syncs import Killed, held, lake_with_stores
 from tests.support.templates import built_once
 
@@ -128,6 +129,7 @@ def forget_logs(spark) -> None:
 
 
 def kill():
+    assert_no_shortcuts()
     raise Killed
 
 

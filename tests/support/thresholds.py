@@ -45,8 +45,7 @@ def _table_modules() -> list[ModuleType]:
     return [importlib.import_module(each.name) for each in pkgutil.walk_packages(table.__path__, f"{table.__name__}.")]
 
 
-@pytest.fixture
-def low_thresholds(monkeypatch, pytestconfig) -> Callable[..., None]:
+def lowered_thresholds(monkeypatch: pytest.MonkeyPatch, pytestconfig: pytest.Config) -> Callable[..., None]:
     """Lower all thresholds, and return a function with which a test that counts batches or files sets some by name.
 
     With `--exhaustive`, the steps that read a table also generate code, and leave their results in scratch files.
@@ -64,6 +63,12 @@ def low_thresholds(monkeypatch, pytestconfig) -> Callable[..., None]:
         monkeypatch.setattr(tuning, "BULK_ROWS", LOW["BULK_ROWS"])
         monkeypatch.setattr(limits, "FETCH_BYTES", 0)
     return set_thresholds
+
+
+@pytest.fixture
+def low_thresholds(monkeypatch, pytestconfig) -> Callable[..., None]:
+    """Apply `lowered_thresholds` to one test."""
+    return lowered_thresholds(monkeypatch, pytestconfig)
 
 
 @pytest.fixture(autouse=True)

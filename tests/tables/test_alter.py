@@ -87,7 +87,7 @@ def test_all_parts_follow_without_rows_and_those_of_local_users_stay(copies, tmp
 
 
 @pytest.mark.exhaustive
-def test_killed_statements_are_not_taken_for_those_of_a_user(copies, monkeypatch):
+def test_killed_statements_are_not_taken_for_those_of_a_user(copies, monkeypatch, as_shipped):
     a, b, c = copies
 
     def redefine(limit):

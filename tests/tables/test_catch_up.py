@@ -33,7 +33,8 @@ def assert_waits(site: Schema, peer: str, *names: str) -> None:
     assert f"site {peer}" in site.failed_check() and any(each["problems"] for each in site.status().values())
 
 
-@pytest.mark.exhaustive
+@pytest.mark.data_loss
+@pytest.mark.integration
 def test_site_that_is_lost_with_its_tables_has_them_after_four_calls(hosts, caplog):
     eu, us = hosts
     eu["t"].create(ROWS)

@@ -17,6 +17,7 @@ from pfspark.spark.runtime.requirements import TIME_TRAVEL_SETTINGS
 from pfspark.sync.table.applying import writing
 from pfspark.sync.table.delta import constraints, history, table_writes, user_table
 from pfspark.sync.table.delta.history import Commit, History, LoggedCommit, Match
+from tests.support.selection import only
 from tests.support.syncs import Killed
 from tests.support.table_sync import FEED, OLD, at_write, kill, session_setting
 from tests.support.thresholds import at_any_size
@@ -65,9 +66,9 @@ def test_feed_that_lacks_a_change_is_noticed_by_the_row_count(pair, caplog):
     assert "it has 8 rows, but the replicated rows and its change feed imply 9" in caplog.text
 
 
-@pytest.mark.exhaustive
-@pytest.mark.parametrize("key", ["id", "id region"])
-def test_what_the_own_write_has_altered_is_never_sent(copies, key, monkeypatch):
+@pytest.mark.integration
+@pytest.mark.parametrize("key", only("id", among=["id", "id region"]))
+def test_what_the_own_write_has_altered_is_never_sent(copies, key, monkeypatch, as_shipped):
     """Without the check that precedes a write, an update alters its row, and another one in the same file. The pass is killed."""
     a, b = copies[0].in_new_folder("regions", "AB")
     rows = pa.table({"id": pa.array([1, 2], pa.int32()), "region": ["", ""], "v": pa.array([10, 20], pa.int32())})

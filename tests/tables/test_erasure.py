@@ -19,6 +19,7 @@ from pfspark.sync.table.applying import compaction
 from tests.support.clocks import clock_ahead
 from tests.support.lake_contents import bodies, in_any_file, in_bodies, rows_of
 from tests.support.schemas import schemas, settle
+from tests.support.selection import only
 from tests.support.syncs import Killed
 from tests.support.table_sync import commits, kill
 from tests.tables.test_catch_up import rejoin
@@ -176,7 +177,7 @@ def test_creator_watches_the_rows_of_a_folder_that_another_site_replaces_between
 
 
 @pytest.mark.exhaustive
-def test_rows_are_watched_although_the_call_that_gives_up_their_replica_is_killed(hosts, monkeypatch):
+def test_rows_are_watched_although_the_call_that_gives_up_their_replica_is_killed(hosts, monkeypatch, as_shipped):
     eu, us = hosts
     eu["t"].create(PEOPLE), eu["u"].create(PEOPLE), eu.replicate()
     with monkeypatch.context() as patch, pytest.raises(Killed):
@@ -270,7 +271,7 @@ def test_erasure_is_overdue_without_maintenance_and_while_a_site_is_gone(hosts):
 @pytest.mark.exhaustive
 @pytest.mark.data_loss
 @pytest.mark.parametrize("key", ["id", False])
-def test_two_sites_rewrite_the_batches_of_a_silent_one_whose_last_pass_was_killed(spark, tmp_path, monkeypatch, key):
+def test_two_sites_rewrite_the_batches_of_a_silent_one_whose_last_pass_was_killed(spark, tmp_path, monkeypatch, key, as_shipped):
     """EU has sent the row without recording that. It must not send the row again when it finds its version gone."""
     with schemas(spark, tmp_path, "eu", "us", "ap") as (eu, us, ap):
         start_erasing(eu, us, ap, key=key)
@@ -360,7 +361,7 @@ def test_batches_of_a_rolling_log_have_at_most_about_twice_its_rows(hosts, delet
         assert_verified(eu, us)
 
 
-@pytest.mark.exhaustive
+@pytest.mark.integration
 @pytest.mark.data_loss
 def test_rebuild_is_sent_in_full_if_another_site_has_pruned_the_rows_that_it_inherits(hosts):
     """During an outage, EU sends its rebuild as a difference to rows, one of which US deletes and erases."""
@@ -377,9 +378,9 @@ def test_rebuild_is_sent_in_full_if_another_site_has_pruned_the_rows_that_it_inh
         assert us["t"].rows() == eu["t"].rows() and len(us["t"].rows()) == 41
 
 
-@pytest.mark.exhaustive
+@pytest.mark.integration
 @pytest.mark.data_loss
-@pytest.mark.parametrize("key", ["id", False])
+@pytest.mark.parametrize("key", only(False, among=["id", False]))
 def test_rejoined_site_does_not_bring_an_erased_row_back(hosts, key):
     """The history of US's table shows that its users have not written the row, so it does not return as a conflict either."""
     eu, us = hosts
@@ -396,9 +397,9 @@ def test_rejoined_site_does_not_bring_an_erased_row_back(hosts, key):
         assert eu["t"].conflicts() == [] and rows_in_batches(eu) == 39
 
 
-@pytest.mark.exhaustive
+@pytest.mark.integration
 @pytest.mark.data_loss
-def test_equal_rows_of_two_sites_stay_distinct_after_an_unrecorded_pass_was_pruned(hosts, monkeypatch):
+def test_equal_rows_of_two_sites_stay_distinct_after_an_unrecorded_pass_was_pruned(hosts, monkeypatch, as_shipped):
     eu, us = hosts
     start_erasing(eu, us, key=False)
     eu["t"].sql("INSERT INTO $t VALUES (100, 'erased')"), kill_after_sending(eu, monkeypatch), us.replicate()

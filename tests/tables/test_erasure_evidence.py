@@ -46,7 +46,7 @@ def stored_states(site):
     return " ".join(each for file in files for each in pq.read_table(file)["state"].drop_null().to_pylist())
 
 
-@pytest.mark.exhaustive
+@pytest.mark.integration
 @pytest.mark.data_loss
 def test_rows_leave_a_superseded_folder_despite_a_wrong_clock_and_those_of_an_excluded_table_are_reported(hosts, mend):
     eu, us = hosts

@@ -26,7 +26,7 @@ pytestmark = [pytest.mark.integration, pytest.mark.data_loss]
 
 
 @at_any_size
-def test_commit_during_a_pass_or_after_its_kill_is_not_overwritten(pair):
+def test_commit_during_a_pass_or_after_its_kill_is_not_overwritten(pair, as_shipped):
     a, b = pair
     a.sql("UPDATE $t SET v = 'a' WHERE id < 4")
     a.send()

@@ -38,7 +38,7 @@ def logs(copies):
 
 @pytest.mark.integration
 @at_any_size
-def test_equal_rows_stay_distinct_and_appends_read_only_their_files(logs, tmp_path, caplog):
+def test_equal_rows_stay_distinct_and_appends_read_only_their_files(logs, tmp_path, caplog, as_shipped):
     a, b, _ = logs
     assert (a.send(key=False), b.sync()) == ({"pulled": 5}, {"pushed": 5})
 

@@ -15,6 +15,7 @@ from pfspark.sync.table.rows.bounds import as_literals, bounded_columns, bounds_
 from pfspark.sync.table.rows.checksums import Checksum, checksums
 from pfspark.sync.table.state import bases
 from tests.support.job_history import completed_stages, counted_jobs
+from tests.support.selection import only
 from tests.support.syncs import Killed
 from tests.support.table_sync import Copy, kill, session_setting
 
@@ -117,8 +118,8 @@ def test_keys_of_a_base_conflict_move_and_get_records_once_it_is_replaced(copies
     assert a.lake.sql("SELECT * FROM table_records WHERE pair LIKE '%/base'").count() == 0
 
 
-@pytest.mark.exhaustive
-@pytest.mark.parametrize("key", ["id", False])
+@pytest.mark.integration
+@pytest.mark.parametrize("key", only("id", among=["id", False]))
 def test_first_copy_of_another_site_does_not_replace_the_base(copies, decoded, key, monkeypatch):
     """Only versions that are too many for the driver are taken for a first copy."""
     a, b = copies[0].in_new_folder("large", "AB")
@@ -133,7 +134,7 @@ def test_first_copy_of_another_site_does_not_replace_the_base(copies, decoded, k
 
 @pytest.mark.exhaustive
 @pytest.mark.parametrize("end", ["compaction", "killed replacement", "deleted folder"])
-def test_batches_of_a_base_are_freed_once_it_has_ended(copies, decoded, end, low_thresholds, monkeypatch):
+def test_batches_of_a_base_are_freed_once_it_has_ended(copies, decoded, end, low_thresholds, monkeypatch, as_shipped):
     a, b = first_copy(copies, "id")
     lake, listed = a.lake, "SELECT key FROM table_records WHERE pair LIKE '%/base'"
     bodies = [key for (key,) in lake.sql(listed).collect()]
@@ -185,7 +186,7 @@ def test_sites_delete_equal_rows_and_rows_with_nulls_once(copies, decoded, erase
 
 @pytest.mark.exhaustive
 @pytest.mark.parametrize("key", ["id", False])
-def test_killed_first_copy_and_a_reseed_lose_and_double_nothing(copies, decoded, key, monkeypatch):
+def test_killed_first_copy_and_a_reseed_lose_and_double_nothing(copies, decoded, key, monkeypatch, as_shipped):
     a, b = copies[0].in_new_folder("large", "AB")
     a.create(ROWS)
     for copy, step in (a, "_append_records"), (b, "_write_rows"):

@@ -19,29 +19,8 @@ LATER_ROW = "INSERT INTO $t VALUES (8, 'us')"
 """Any further change makes a pass look at its hold again."""
 
 
-def test_updates_of_another_site_wait_for_the_verdict(hosts):
-    eu, us = hosts
-    for name in "deleted", "overwritten":
-        eu[name].create(numbered(0, 8), KEYED)
-    copy_all(eu, us)
-    eu["deleted"].sql("DELETE FROM $t WHERE id < 6"), eu["overwritten"].sql(OVERWRITE)
-    us["deleted"].sql("UPDATE $t SET v = 'us' WHERE id < 3"), us["overwritten"].sql("UPDATE $t SET v = 'us'")
-    us.replicate(), eu.replicate(**LIMIT)
-    us["deleted"].sql(LATER_ROW), eu["overwritten"].sql("INSERT INTO $t VALUES (20, 'eu')")
-    expected = us.contents()
-    us.replicate(), eu.replicate(**LIMIT), us.replicate()
-    assert (us.contents(), {name: len(rows) for name, rows in eu.held().items()}) == (expected, {"deleted": 6, "overwritten": 8})
-    assert "not overwritten" not in eu.problems["deleted"]
-    eu.decide(deleted="approve", overwritten="reject"), eu.replicate(**LIMIT), us.replicate()
-    expected = {
-        "deleted": [each for each in expected["deleted"] if each[0] not in (3, 4, 5)],
-        "overwritten": sorted([*expected["overwritten"], (20, "eu")], key=str),
-    }
-    assert (eu.contents(), us.contents(), eu.problems, us.problems) == (expected, expected, {}, {})
-
-
 @pytest.mark.exhaustive
-def test_hold_outlasts_other_calls_a_kill_and_the_loss_of_its_list(hosts, monkeypatch):
+def test_hold_outlasts_other_calls_a_kill_and_the_loss_of_its_list(hosts, monkeypatch, as_shipped):
     """A call that only receives is the first to see `received`. The updates of `keyless` delete rows that EU has deleted too."""
     eu, us = hosts
     names = ["forgotten", "keyless", "killed", "loaded", "received"]

@@ -53,7 +53,7 @@ def test_main_paths_work_without_files_and_old_versions(hosts, managed, caplog):
     assert 0 < refusals == len(managed) and "Cannot check the last write" not in caplog.text
 
 
-def test_write_is_checked_after_a_kill_without_the_version_before_it(copies, managed, monkeypatch):
+def test_write_is_checked_after_a_kill_without_the_version_before_it(copies, managed, monkeypatch, as_shipped):
     """The write stores another value than intended."""
     a, b = copies[0].in_new_folder("managed", "AB")
     a.create(ROWS, FEED | NO_HISTORY).send(key="id"), b.sync()

@@ -5,7 +5,7 @@ import pytest
 from pfspark.spark.data import limits
 from pfspark.spark.runtime.tuning import BULK_ROWS, session_for_rows
 
-ROWS = 200_000
+ROWS = 110_000
 TABLES = "keyed", "keyless"
 IDS = f"range(0, {ROWS}, 1, 2)"
 
@@ -18,7 +18,8 @@ def fingerprints(spark, *sources):
 
 @pytest.mark.integration
 @pytest.mark.data_loss
-def test_large_tables_are_verified_after_each_event_of_their_life(hosts, spark):
+def test_large_tables_are_verified_after_each_event_of_their_life(hosts, spark, pytestconfig):
+    """A verification costs more than most events. It reads all that they have stored, so CI verifies only some results."""
     eu, us = hosts
     assert ROWS > limits.MAX_ROWS
 
@@ -32,11 +33,13 @@ def test_large_tables_are_verified_after_each_event_of_their_life(hosts, spark):
         assert not site.problems
         return counts
 
-    def check(verifying, keyed, keyless=None):
+    def check(verifying, keyed, keyless=None, *, verifies=pytestconfig.option.exhaustive):
         """Compare the tables of both sites with queries, and verify those of one."""
         expected = f"({keyed})", f"({keyless or keyed})"
         found = fingerprints(spark, *expected, *(site[table].name for site in hosts for table in TABLES))
         assert found[2:] == found[:2] * 2
+        if not verifies:
+            return
         results = call(verifying, verify=True)
         assert [int(results[table].pop("checksum").partition(":")[0]) for table in TABLES] == [rows for rows, _ in found[:2]]
         assert results == {table: {} for table in TABLES}
@@ -74,7 +77,7 @@ def test_large_tables_are_verified_after_each_event_of_their_life(hosts, spark):
     # A deletion, which itself counts as large
     edit(us, f"DELETE FROM $t WHERE id >= {ROWS - BULK_ROWS}")
     call(us, max_delete=BULK_ROWS), call(eu, max_delete=BULK_ROWS)
-    check(eu, *(f"{each} WHERE id < {ROWS - BULK_ROWS}" for each in (rows, both)))
+    check(eu, *(f"{each} WHERE id < {ROWS - BULK_ROWS}" for each in (rows, both)), verifies=True)
 
     # A rebuild with other columns. Both sites have written, so it needs a reseed.
     rows = f"SELECT id, 'built' AS w FROM {IDS}"

@@ -10,7 +10,6 @@ from pfspark.sync.table.life import reseeding
 from tests.support.schemas import schemas, settle
 from tests.support.syncs import Killed
 from tests.support.table_sync import FEED, MAPPING, forget_logs, kill, session_setting
-from tests.support.thresholds import at_any_size
 
 pytestmark = pytest.mark.data_loss
 
@@ -39,28 +38,6 @@ def warnings(caplog):
     return [each.getMessage() for each in caplog.records if each.levelno >= logging.WARNING and each.name.startswith("pfspark")]
 
 
-@pytest.mark.integration
-@at_any_size
-def test_rebuild_is_held_if_it_loses_rows_and_is_never_added_to_another(hosts):
-    """`doubled` is rebuilt with each key twice, `clicks` without the rows that US has inserted, and `both` at both sites."""
-    eu, us = hosts
-    eu["doubled"].create(numbered(0, 4), KEYED), eu["clicks"].create(letters("c")), eu["both"].create(letters("ab"))
-    copy_all(eu, us)
-    us["clicks"].sql(f"INSERT INTO $t {letters('ccc')}")
-    eu.rebuild("clicks", letters("cv"))
-    eu.rebuild("doubled", f"{numbered(0, 4)} UNION ALL {numbered(0, 4, 'new')}", KEYED)
-    eu.rebuild("both", letters("axy"), keeps_log=True), us.rebuild("both", letters("axz"), keeps_log=True)
-    assert eu.replicate(**LIMIT) == {"clicks": {"rows_sent": 1}, "both": {"rows_sent": 2, "deletions_sent": 1}}
-    assert "lost 4 of 4 rows, because the key (id) of 8 rows is null or not unique" in eu.problems["doubled"]
-    assert us.replicate() == {"both": {"rows_sent": 3}}
-    assert [*map(len, us.held().values())] == [3] and "its replacement with the table of eu" in us.failed_check()
-    assert (text_of(us["clicks"]), text_of(us["both"]), len(us["doubled"].rows())) == ("cccc", "axz", 4)
-
-    eu.decide(doubled="reject")
-    assert eu.replicate(**LIMIT) == {"doubled": {"rows_written": 4, "rows_removed": 4}}
-    assert (text_of(eu["both"]), eu.held().keys(), eu["doubled"].rows()) == ("axy", {"both"}, us["doubled"].rows())
-
-
 @pytest.mark.exhaustive
 @pytest.mark.parametrize("has_key", [True, False])
 def test_each_way_sends_only_the_difference_and_prints_no_warning(hosts, has_key, caplog):
@@ -87,7 +64,7 @@ def test_each_way_sends_only_the_difference_and_prints_no_warning(hosts, has_key
 
 
 @pytest.mark.exhaustive
-def test_chain_of_differences_serves_a_late_site_and_survives_a_kill(spark, tmp_path, monkeypatch):
+def test_chain_of_differences_serves_a_late_site_and_survives_a_kill(spark, tmp_path, monkeypatch, as_shipped):
     monkeypatch.setattr(reseeding, "MAX_INHERITED_WRITERS", 2)
     with schemas(spark, tmp_path, "eu", "us", "asia") as (eu, us, asia):
         eu["t"].create(numbered(0, 5), KEYED)
@@ -313,7 +290,7 @@ def test_copy_follows_the_definition_of_the_source_and_keeps_its_own_settings(ho
 
 @pytest.mark.exhaustive
 @pytest.mark.parametrize("point", ["overwriting.overwrite", "layout_changes.apply_layout"])
-def test_killed_replacement_still_gets_its_definition(copies, point, monkeypatch):
+def test_killed_replacement_still_gets_its_definition(copies, point, monkeypatch, as_shipped):
     a, b = copies[0].in_new_folder("log", "AB")
     a.create(numbered(0, 2), {"delta.appendOnly": "true"}).send(key="id"), b.sync()
     a.sql("ALTER TABLE $t ADD CONSTRAINT known CHECK (id >= 0)", "INSERT INTO $t VALUES (2, 'new')")

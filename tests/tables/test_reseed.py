@@ -92,7 +92,7 @@ def test_of_concurrent_reseeds_one_wins_and_a_rejection_reseeds_in_turn(pair):
 
 
 @pytest.mark.integration
-def test_commit_during_a_replacement_is_not_overwritten_and_a_killed_one_is_completed(pair):
+def test_commit_during_a_replacement_is_not_overwritten_and_a_killed_one_is_completed(pair, as_shipped):
     a, b = pair
     a.sql("DELETE FROM $t WHERE id > 1")
     with pytest.raises(Killed):

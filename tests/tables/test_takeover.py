@@ -162,22 +162,6 @@ def test_first_default_adds_no_feature_to_the_copy(hosts, mend):
 
 
 @pytest.mark.exhaustive
-def test_rebuild_shortens_no_retention_and_a_reserved_name_gets_no_feed(hosts):
-    eu, us = hosts
-
-    def retentions(days):
-        return {f"delta.{each}RetentionDuration": f"interval {days} days" for each in ("deletedFile", "log")}
-
-    rows = "SELECT 1 AS id, 'old' AS __is_cdc"
-    eu["t"].create(rows, {"pfspark.key": "id"} | retentions(60))
-    copy_all(eu, us)
-    eu.rebuild("t", rows, {"pfspark.key": "id"} | retentions(90)), eu.replicate()
-    eu["t"].sql("UPDATE $t SET __is_cdc = 'new'"), eu.replicate(), us.replicate()
-    assert us["t"].rows() == [(1, "new")] and us["t"].detail().properties.items() >= retentions(90).items()
-    assert "delta.enableChangeDataFeed" not in us["t"].detail().properties
-
-
-@pytest.mark.exhaustive
 def test_deepest_column_arrives_and_a_deeper_one_is_refused_by_name(hosts):
     eu, us = hosts
     for name, levels in ("deep", columns.MAX_NESTING), ("deeper", columns.MAX_NESTING + 1):

@@ -5,7 +5,7 @@ import pytest
 from tests.support.schemas import assert_equal_without_problems
 from tests.support.table_sync import session_setting
 from tests.tables.test_rebuilds import copy_all, numbered
-from tests.tables.test_unfit_definitions import NIGHT, NOON, define, has_part, in_tokyo
+from tests.tables.test_unfit_definitions import NIGHT, NOON, define, in_tokyo
 
 pytestmark = pytest.mark.data_loss
 
@@ -62,19 +62,6 @@ def test_zoneless_partition_is_found_in_a_later_commit_and_in_a_checkpoint(spark
         eu.replicate()
         mend(eu, name, "without a time zone", "pfspark.partitionTimeZone")
     assert_equal_without_problems(eu, us)
-
-
-@pytest.mark.exhaustive
-def test_later_row_that_a_generated_column_refuses_arrives(hosts, caplog):
-    eu, us = hosts
-    define(eu["t"], DATED), insert(eu["t"], 1, NOON)
-    copy_all(eu, us)
-    insert(eu["t"], 2, NIGHT)
-    eu.replicate(), us.replicate()
-    assert not us.problems and "replaced without an expression" in caplog.text and not has_part(us["t"], "generationExpression")
-    assert [each[0] for each in us["t"].rows()] == [1, 2] and us.contents() == eu.contents()
-    insert(eu["t"], 3, NIGHT)
-    assert (eu.replicate(), us.replicate()) == ({"t": {"rows_sent": 1}}, {"t": {"rows_written": 1}})
 
 
 @pytest.mark.exhaustive

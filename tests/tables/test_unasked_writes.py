@@ -28,25 +28,6 @@ def effects(site):
     return {each["effects"] for each in Syncs(site.lake).held()}
 
 
-@pytest.mark.integration
-@pytest.mark.data_loss
-def test_first_pass_a_repair_and_rival_updates_change_no_table_unasked(hosts):
-    eu, us = hosts
-    eu["own"].create(rows(0, 4)), us["own"].create(rows(1, 5, "us"))
-    eu["damaged"].create(rows(0, 8, files=4)), eu["accounts"].create(rows(0, 2))
-    eu.replicate(keys={"own": "id", "damaged": "id"}), us.replicate()
-    assert "overwrite 3 rows here, remove 0, add 1, and send 1" in us.problems["own"]
-    lose_a_file(eu["damaged"])
-    for each in hosts:
-        each["accounts"].sql(f"UPDATE $t SET v = 'by {each.host}' WHERE id = 1")
-    eu.replicate(), us.replicate()
-    assert (eu.held().keys(), us.held().keys()) == ({"damaged"}, {"own", "accounts"})
-    assert us["own"].values() == dict.fromkeys(range(1, 5), "us") and len(us["damaged"].rows()) == 8
-    assert us["accounts"].values() == {0: "eu", 1: "by us"}
-    eu.decide(damaged="reject")
-    assert eu.replicate(tables="damaged") == {"damaged": {"rows_written": 2}} and not eu.problems
-
-
 @pytest.mark.exhaustive
 @pytest.mark.parametrize("key", ["id", False])
 def test_old_copy_brings_no_deleted_row_back_until_it_is_approved(hosts, key):

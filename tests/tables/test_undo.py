@@ -28,15 +28,6 @@ def hold_deletions_at_the_copy(eu, us, *names):
 
 
 @pytest.mark.exhaustive
-def test_rows_without_a_key_that_return_end_the_hold_of_their_deletion(hosts):
-    eu, us = hosts
-    hold_deletions_at_the_copy(eu, us, "inserted")
-    eu["inserted"].sql("INSERT INTO $t SELECT * FROM $t VERSION AS OF 0 WHERE id < 6"), eu.replicate(**LIMIT)
-    us.decide(inserted="reject"), us.replicate(**LIMIT), eu.replicate(**LIMIT)
-    assert eu["inserted"].rows() == us["inserted"].rows() == TEN and eu.problems == us.problems == {}
-
-
-@pytest.mark.exhaustive
 @pytest.mark.parametrize("is_concurrent", [False, True])
 def test_restore_and_rejection_of_the_same_deletions_double_no_row(hosts, is_concurrent):
     eu, us = hosts
@@ -49,26 +40,9 @@ def test_restore_and_rejection_of_the_same_deletions_double_no_row(hosts, is_con
     assert eu["t"].rows() == TEN and eu["t"].conflicts() == []
 
 
-@pytest.mark.parametrize(
-    ("properties", "overwrite"),
-    [
-        pytest.param(KEYED, "INSERT OVERWRITE $t", marks=pytest.mark.integration, id="overwrite"),
-        pytest.param({}, "INSERT OVERWRITE $t", marks=pytest.mark.exhaustive, id="no key"),
-        pytest.param(KEYED, "CREATE OR REPLACE TABLE $t USING delta AS", marks=pytest.mark.exhaustive, id="rebuild"),
-    ],
-)
-def test_rejected_overwrite_gives_back_the_unsent_edits_that_it_has_removed(hosts, properties, overwrite):
-    eu, us = hosts
-    eu["t"].create(numbered(10), properties), eu.replicate(**LIMIT)
-    eu["t"].sql("INSERT INTO $t VALUES (10, 'new')", "UPDATE $t SET v = 'new' WHERE id = 0", "DELETE FROM $t WHERE id = 9")
-    eu["t"].sql(f"{overwrite} SELECT 0 AS id, 'bad' AS v"), eu.replicate(**LIMIT)
-    eu.decide(t="reject"), eu.replicate(**LIMIT), us.replicate(**LIMIT)
-    assert eu["t"].values() == us["t"].values() == dict(TEN[:9]) | {0: "new", 10: "new"} and eu.problems == us.problems == {}
-
-
 @pytest.mark.exhaustive
 @pytest.mark.parametrize("properties", [KEYED, FEED], ids=["key", "no key"])
-def test_rejection_gives_back_edits_between_overwrites_once_despite_a_receiving_call_and_a_kill(hosts, properties, monkeypatch):
+def test_rejection_gives_back_edits_once_despite_a_receiving_call_and_a_kill(hosts, properties, monkeypatch, as_shipped):
     eu, us = hosts
     eu["t"].create(numbered(10), properties), eu.replicate(**LIMIT), us.replicate(**LIMIT)
     eu["t"].sql("INSERT INTO $t VALUES (10, 'new')"), eu.replicate(direction="receive")

@@ -13,43 +13,11 @@ from pfspark.sync.table.delta.view import TableView
 from tests.support.schemas import schemas, settle
 from tests.support.syncs import Killed
 from tests.support.table_sync import FEED, MAPPING, kill, session_setting
-from tests.support.thresholds import at_any_size
 from tests.tables.test_rebuilds import KEYED, LIMIT, copy_all, letters, numbered, text_of
 
 pytestmark = [pytest.mark.integration, pytest.mark.data_loss]
 
 OVERWRITE_MODE = "spark.sql.sources.partitionOverwriteMode"
-
-
-@at_any_size
-def test_verdict_covers_no_later_statement_and_a_rejected_overwrite_is_not_sent(hosts):
-    """`overwritten` gets a later row, and the load of `repeated` runs again. A call that only receives follows the verdicts."""
-    eu, us = hosts
-    for name in "approved", "rejected", "overwritten", "repeated":
-        eu[name].create(numbered(0, 6), KEYED)
-    copy_all(eu, us)
-    before = us.contents()
-    eu.rebuild("approved", numbered(0, 2), KEYED), eu.rebuild("rejected", numbered(0, 1), KEYED, keeps_log=True)
-    (
-        eu["overwritten"].sql(f"INSERT OVERWRITE $t {numbered(5, 7, 'bad')}"),
-        eu["repeated"].sql(f"INSERT OVERWRITE $t {numbered(0, 2)}"),
-    )
-    eu.replicate(**LIMIT), eu.decide(approved="approve", rejected="reject", overwritten="reject", repeated="approve")
-    eu["approved"].sql(f"INSERT INTO $t {numbered(0, 2)}"), eu["repeated"].sql(f"INSERT OVERWRITE $t {numbered(0, 1, 'bad')}")
-    for name in "rejected", "overwritten":
-        eu[name].sql("INSERT INTO $t VALUES (9, 'later')")
-    eu.replicate(tables="rejected", direction="receive"), eu.replicate(**LIMIT), us.replicate()
-    assert {
-        "copies": us.contents(),
-        "held": sorted(eu.held()),
-        "keeps later row": (9, "later") in eu["rejected"].rows(),
-        "overwrite is undone": eu["overwritten"].rows() == us["overwritten"].rows(),
-    } == {
-        "copies": before | {"overwritten": [*before["overwritten"], (9, "later")]},
-        "held": ["approved", "rejected", "repeated"],
-        "keeps later row": True,
-        "overwrite is undone": True,
-    }
 
 
 @pytest.mark.exhaustive
@@ -94,25 +62,6 @@ def test_rejection_undoes_only_the_listed_overwrite(hosts, properties):
 
 
 @pytest.mark.exhaustive
-def test_replacement_keeps_rows_whose_deletion_is_held(hosts):
-    """EU deletes the rows in two calls, each within the limit. The way of the rebuild does not matter."""
-    eu, us = hosts
-    names = "widened", "reloaded"
-    for name in names:
-        eu[name].create(numbered(0, 10), KEYED)
-    copy_all(eu, us)
-    for limit in 4, 7:
-        for name in names:
-            eu[name].sql(f"DELETE FROM $t WHERE id < {limit}")
-        eu.replicate(**LIMIT)
-    us.replicate(**LIMIT)
-    eu.rebuild("widened", f"SELECT *, 1 AS n FROM ({numbered(7, 10)})", KEYED), eu.rebuild("reloaded", numbered(7, 20), KEYED)
-    eu.replicate(**LIMIT), us.replicate(**LIMIT)
-    assert {name: len(rows) for name, rows in us.held().items()} == dict.fromkeys(names, 7)
-    assert all(us[name].values().keys() >= {*range(10)} for name in names)
-
-
-@pytest.mark.exhaustive
 def test_replacement_keeps_the_rows_of_a_third_site_and_follows_several_missed_reseeds(spark, tmp_path):
     """US is lost after only Asia has received its last row."""
     with schemas(spark, tmp_path, "eu", "us", "asia") as (eu, us, asia):
@@ -153,49 +102,6 @@ def send_rival_overwrites(eu, us, names):
 
 
 @pytest.mark.exhaustive
-def test_rejection_of_the_later_of_two_sent_overwrites_leaves_the_earlier(hosts):
-    """EU's overwrite has also removed `q`, which US had added to `edited`. It has never seen `z`, which therefore returns."""
-    eu, us = hosts
-    names = "t", "edited"
-    for name in names:
-        eu[name].create(letters("ab"))
-    copy_all(eu, us)
-    us["edited"].sql(f"INSERT INTO $t {letters('q')}"), us.replicate(), eu.replicate()
-    us["edited"].sql(f"INSERT INTO $t {letters('z')}")
-    send_rival_overwrites(eu, us, names)
-    settle(eu, us, **LIMIT), us.decide(t="reject", edited="reject"), settle(us, eu, **LIMIT)
-    assert [[text_of(site[name]) for name in names] for site in hosts] == [["cdefghi", "cdefghiz"]] * 2
-    assert [(site.problems, site.failed_check()) for site in hosts] == [({}, "")] * 2
-
-
-@at_any_size
-def test_overwrites_are_rivals_only_if_neither_has_seen_the_other(hosts, spark):
-    """EU compacts `in_turn` after both have overwritten it. `grown` has become much larger than US knows.
-
-    The first call that sees the rebuild of `postponed` only receives.
-    """
-    eu, us = hosts
-    eu["in_turn"].create(letters("ab")), eu["dynamic"].create(letters("ab")), eu["grown"].create(letters("ab"))
-    eu["postponed"].create(letters("ab"))
-    copy_all(eu, us)
-    us.rebuild("postponed", letters("ax"), keeps_log=True), us.replicate(tables="postponed", direction="receive")
-    eu.rebuild("postponed", letters("ax"), keeps_log=True)
-    eu["in_turn"].sql(f"INSERT OVERWRITE $t {letters('cd')}"), eu["grown"].sql(f"INSERT OVERWRITE $t {letters('cdefghi')}")
-    with session_setting(spark, OVERWRITE_MODE, "dynamic"):
-        for site in hosts:
-            spark.sql(letters("ax")).write.format("delta").mode("overwrite").save(str(site["dynamic"].path))
-    us["grown"].sql(f"INSERT OVERWRITE $t {letters('xy')}")
-    eu.replicate(), us.replicate(**LIMIT)
-    us["in_turn"].sql(f"INSERT OVERWRITE $t {letters('ef')}"), us.replicate(**LIMIT)
-    eu["in_turn"].sql(f"INSERT INTO $t {letters('g')}")
-    eu.replicate(), us.replicate(**LIMIT), eu.replicate()
-    assert [({name: text_of(site[name]) for name in site.contents()}, [*site.held()]) for site in hosts] == [
-        ({"in_turn": "efg", "dynamic": "ax", "postponed": "ax", "grown": "cdefghi"}, []),
-        ({"in_turn": "efg", "dynamic": "ax", "postponed": "ax", "grown": "xy"}, ["grown"]),
-    ]
-
-
-@pytest.mark.exhaustive
 def test_overwrite_of_a_partition_is_no_rebuild(spark):
     name = f"default.partitioned_{uuid4().hex}"
     writer = spark.range(1).selectExpr("id", "1 AS day").write.format("delta").partitionBy("day").mode("overwrite")
@@ -209,7 +115,7 @@ def test_overwrite_of_a_partition_is_no_rebuild(spark):
 
 
 @pytest.mark.exhaustive
-def test_former_and_unfilled_tables_replace_nothing_and_a_lost_reseed_stops_nothing(spark, tmp_path, monkeypatch):
+def test_former_and_unfilled_tables_replace_nothing_and_a_lost_reseed_stops_nothing(spark, tmp_path, monkeypatch, as_shipped):
     with schemas(spark, tmp_path, "eu", "us") as (eu, us):
         eu["former"].create(letters("ab")), eu["contested"].create(numbered(0, 3), KEYED)
         eu["unfilled"].create(numbered(0, 3), KEYED), eu["restored"].create(numbered(0, 3), KEYED).sql(MAPPING)

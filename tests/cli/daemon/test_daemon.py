@@ -423,6 +423,7 @@ def test_socket_and_directory_are_private(sandbox: Sandbox, fake_daemon: subproc
 
 
 @pytest.mark.skipif(os.getuid() != 0, reason="switching users requires root")
+@pytest.mark.filterwarnings("ignore:.*use of fork")  # the child takes no lock
 def test_other_user_gets_no_reply(sandbox: Sandbox, fake_daemon: subprocess.Popen[bytes]) -> None:
     folder = sandbox.socket.parent
     folder.chmod(0o755)
