@@ -107,7 +107,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     group.addoption("--only", type=Path, help="run only the selected tests whose node IDs are the lines of this file")
     group.addoption("--journal", type=Path, help="append the outcome and CPU time of each test to this file, as a line of JSON")
     group.addoption("--s3", action="store_true", help="also run the tests that start an S3 server on loopback")
-    group.addoption("--older-spark", action="store_true", help="also run the tests that install Spark 4.0 and 4.1")
+    group.addoption("--older-spark", action="store_true", help="also run the tests that install Spark 4.0 to 4.2")
     group.addoption(
         "--without-native", action="store_true", help="access local tables only through Spark, as if deltalake were missing"
     )

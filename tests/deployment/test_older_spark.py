@@ -1,10 +1,8 @@
-"""A catalog lake replicates on the Spark versions of Databricks' long-term support runtimes."""
+"""A catalog lake replicates on earlier versions of Spark, such as those of Databricks' long-term support runtimes."""
 
 from __future__ import annotations
 
 import json
-import os
-import re
 import subprocess
 import sys
 from pathlib import Path
@@ -16,9 +14,10 @@ from pfspark.sim.player import play
 from pfspark.sim.scenario import read
 from tests.support import table_story
 from tests.support.processes import ROOT, SHORT_LIVED
+from tests.support.releases import find_python, separate_environment, virtual_environment
 
 OLDER_JAVA = next((each for release in (17, 21) for each in Path("/usr/lib/jvm").glob(f"*-{release}-*/bin/java")), None)
-"""These versions of Spark do not start on Java 25."""
+"""Spark 4.0 and 4.1 do not start on Java 25."""
 
 pytestmark = [pytest.mark.older_spark, pytest.mark.skipif(OLDER_JAVA is None, reason="needs Java 17 or 21 in /usr/lib/jvm")]
 
@@ -55,19 +54,15 @@ print(spark.version, *item, sep=", ")
 """
 
 
-@pytest.mark.parametrize("version", ["4.0.1", "4.1.0"])
-def test_catalog_lake_replicates_in_a_supplied_session(version: str, spark, tmp_path: Path) -> None:
-    """Like a cluster, the environment has Spark and Delta in the same version, and no delta-rs."""
-    python = tmp_path / "venv" / "bin" / "python"
-    env = {name: value for name, value in os.environ.items() if not re.match("PFSPARK|PYSPARK|PYTHON|SPARK", name)}
+@pytest.mark.parametrize(("version", "delta"), [("4.0.1", "4.0.1"), ("4.1.0", "4.1.0"), ("4.2.0", "4.4.0")])
+def test_catalog_lake_replicates_in_a_supplied_session(version: str, delta: str, spark, tmp_path: Path) -> None:
+    """Like a cluster, the environment has no delta-rs. It has the Python of Databricks, if this machine does."""
+    requirements = ROOT, f"pyspark=={version}", f"delta-spark=={delta}"
+    python = virtual_environment(tmp_path / "venv", find_python("3.12") or sys.executable, *requirements)
+    env = separate_environment()
     env |= {"PYSPARK_PYTHON": str(python), "SPARK_LOCAL_IP": "127.0.0.1", "JAVA_HOME": str(OLDER_JAVA.parents[1])}
-    for command in (
-        [sys.executable, "-m", "venv", python.parents[1]],
-        [python, "-m", "pip", "install", "-q", "--no-compile", ROOT, f"pyspark=={version}", f"delta-spark=={version}"],
-        [python, "-c", REPLICATE],
-    ):
-        done = subprocess.run(command, cwd=tmp_path, env=env, capture_output=True, text=True)
-        assert done.returncode == 0, done.stdout + done.stderr
+    done = subprocess.run([python, "-c", REPLICATE], cwd=tmp_path, env=env, capture_output=True, text=True)
+    assert done.returncode == 0, done.stdout + done.stderr
     assert done.stdout.splitlines()[-1] == f"{version}, PFS1:1, offer, Ten units"
     expected = list(play(read([conf_folder() / "scenarios" / SCENARIO], conf_folder()), spark))
     assert json.loads(done.stdout.splitlines()[-2]) == expected

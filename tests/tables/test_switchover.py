@@ -15,14 +15,15 @@ from tests.support.clocks import clock_ahead
 from tests.support.golden_schemas import golden_schema
 from tests.support.golden_tables import unpack
 from tests.support.output_validation import assert_declared
+from tests.support.releases import check_out, earlier_host
 from tests.support.schemas import schemas, settle
 from tests.support.table_sync import FEED, commits
 from tests.tables.test_oversized_rows import LARGE, low_limit
 from tests.tables.test_rebuilds import KEYED, LIMIT, numbered
-from tests.tables.test_upgrade import EARLIER_SCHEMA, earlier_host, release_directory
+from tests.tables.test_upgrade import EARLIER_SCHEMA
 from tests.test_docs import blocks, commands
 
-__all__ = ["low_limit", "release_directory"]
+__all__ = ["low_limit"]
 
 pytestmark = pytest.mark.data_loss
 
@@ -256,9 +257,10 @@ def test_single_table_is_awaited_at_the_stores_of_one_lake(pair):
 
 
 @pytest.mark.exhaustive
-def test_site_of_an_older_release_counts_only_after_its_upgrade(spark, release_directory, tmp_path):
+def test_site_of_an_older_release_counts_only_after_its_upgrade(spark, tmp_path):
     unpack(tmp_path, golden_schemas.ARCHIVE)
-    earlier = earlier_host(release_directory(RELEASE_WITHOUT_WAIT), tmp_path, EARLIER_SCHEMA, golden_schemas)
+    release = check_out(RELEASE_WITHOUT_WAIT, tmp_path / "release")
+    earlier = earlier_host(release, EARLIER_SCHEMA, golden_schemas.__file__, tmp_path)
     with golden_schema(spark, tmp_path, "eu") as eu:
         with earlier as us_replicates:
             eu.replicate()

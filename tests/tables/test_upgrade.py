@@ -17,19 +17,18 @@ In `golden_rebuilt`, EU has dropped `orders` and created it again, and has overw
 pulled these two change sets, whose manifests have format 3.
 """
 
-import json
 import shutil
-import subprocess
 from contextlib import contextmanager
 
 import pytest
 
 from pfspark import Lake
 from pfspark.lake.syncs import Syncs
-from tests.support import golden_holds, golden_pruned, golden_rebuilt, golden_schemas, golden_tables, processes
+from tests.support import golden_holds, golden_pruned, golden_rebuilt, golden_schemas, golden_tables
 from tests.support.golden_holds import LARGE, LIMIT, LONG_VALUE
 from tests.support.golden_schemas import golden_schema
 from tests.support.golden_tables import RELEASE, golden_host, unpack
+from tests.support.releases import check_out, earlier_host
 from tests.support.selection import only
 from tests.support.syncs import held, problems
 from tests.support.table_sync import checksums, commits
@@ -236,47 +235,12 @@ def test_rebuild_and_overwrite_that_an_earlier_release_has_sent_arrive_as_their_
             assert sorted(spark.table(f"{us.name}.{name}").collect()) == [*golden_rebuilt.REBUILT.items()]
 
 
-@pytest.fixture
-def release_directory(tmp_path_factory):
-    """A function that returns a directory with the code of a release."""
-
-    def check_out(release):
-        if not shutil.which("git") or subprocess.run(["git", "cat-file", "-e", release], cwd=processes.ROOT).returncode:
-            pytest.skip(f"This checkout does not have the commit {release}.")
-        directory = tmp_path_factory.mktemp("release")
-        subprocess.run(["git", "archive", "--output", directory / "code.zip", release], cwd=processes.ROOT, check=True)
-        shutil.unpack_archive(directory / "code.zip", directory)
-        return directory
-
-    return check_out
-
-
-@contextmanager
-def earlier_host(release, root, script=EARLIER_HOST, module=golden_tables):
-    """Yield a function with which the second host runs statements and replicates. It returns what the script prints.
-
-    That host has a JVM of its own, because the Python workers of a shared one would import today's code.
-    """
-    launcher = ["env", "-C", str(release), f"PYTHONPATH={release}", "PFSPARK_MEMORY=2g"]
-    child = processes.start_python(script, module.__file__, str(root), launcher=launcher)
-
-    def exchange(*statements):
-        print(json.dumps(statements), file=child.stdin, flush=True)
-        return json.loads(child.stdout.readline())
-
-    try:
-        yield exchange
-        child.stdin.close()
-        assert child.wait(120) == 0
-    finally:
-        processes.kill(child)
-
-
 @pytest.mark.exhaustive
-def test_earlier_release_applies_change_sets_of_today_and_refuses_a_reseed(spark, release_directory, tmp_path):
+def test_earlier_release_applies_change_sets_of_today_and_refuses_a_reseed(spark, tmp_path):
     unpack(tmp_path)
     table_of_b = tmp_path / "paris_table"
-    with earlier_host(release_directory(RELEASE), tmp_path) as b_exchanges, golden_host(spark, tmp_path, "redmond") as a:
+    earlier = earlier_host(check_out(RELEASE, tmp_path / "release"), EARLIER_HOST, golden_tables.__file__, tmp_path)
+    with earlier as b_exchanges, golden_host(spark, tmp_path, "redmond") as a:
 
         def a_exchanges(*statements, **options):
             a.sql(*statements)
@@ -308,10 +272,11 @@ def test_earlier_release_applies_change_sets_of_today_and_refuses_a_reseed(spark
 
 
 @pytest.mark.exhaustive
-def test_earlier_release_follows_edits_and_refuses_the_rebuilds_that_it_would_misread(spark, release_directory, tmp_path):
+def test_earlier_release_follows_edits_and_refuses_the_rebuilds_that_it_would_misread(spark, tmp_path):
     """It would take the difference of `products` for all its rows, and add the rebuild of `events` to its own."""
     unpack(tmp_path, golden_schemas.ARCHIVE)
-    earlier = earlier_host(release_directory(golden_schemas.RELEASE), tmp_path, EARLIER_SCHEMA, golden_schemas)
+    release = check_out(golden_schemas.RELEASE, tmp_path / "release")
+    earlier = earlier_host(release, EARLIER_SCHEMA, golden_schemas.__file__, tmp_path)
     with golden_schema(spark, tmp_path, "eu") as eu:
         with earlier as us_replicates:
             eu.replicate()
