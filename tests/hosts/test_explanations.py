@@ -103,6 +103,7 @@ def test_remote_store_is_listed(sent):
     assert [(each["store"], each["host"]) for each in sent["redmond"].lines("stores", store="PFS2")] == [("PFS2", "paris")]
 
 
+@pytest.mark.exhaustive
 def test_why_says_that_the_other_host_has_not_pulled(sent):
     lake = sent["redmond"]
     local, remote = found = declared(in_scope(lake, why_records, "offer", folder="/Sales"))

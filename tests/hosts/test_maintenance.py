@@ -115,7 +115,9 @@ def test_repair_command_recovers_from_a_disk_error(sites, capsys, damage):
     assert (path.parent / "_damaged" / path.name).exists() == (damage == "truncated")
 
 
-def test_maintenance_keeps_a_body_until_the_peer_has_pulled_it(sites, monkeypatch):
+@pytest.fixture
+def maintained(sites, monkeypatch):
+    """Redmond has deleted "a", which Paris has pulled, and "brief", which it has not. Then it has run `maintain`."""
     monkeypatch.setattr(compaction, "BODY_GRACE", timedelta(0))
     redmond = sites["redmond"]
     sites.post("PFS1", "/Sales", "brief")
@@ -124,7 +126,17 @@ def test_maintenance_keeps_a_body_until_the_peer_has_pulled_it(sites, monkeypatc
         redmond.delete("PFS1", "/Sales", name, at=sites.now)
     sites.step("redmond")
     redmond.maintain(sites.now + timedelta(minutes=1))
+    return sites
+
+
+def test_maintenance_keeps_a_body_until_the_peer_has_pulled_it(maintained):
+    redmond = maintained["redmond"]
     assert (has_body(redmond, b"a"), has_body(redmond, b"brief")) == (False, True)
+
+
+@pytest.mark.exhaustive
+def test_later_maintenance_removes_the_body_that_it_kept(maintained):
+    sites, redmond = maintained, maintained["redmond"]
     sites.step("paris")
     sites.post("PFS1", "/Sales", "later")
     sites.step("redmond")

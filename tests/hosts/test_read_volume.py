@@ -27,14 +27,13 @@ MAILS = 6_000
 
 @pytest.fixture(scope="module")
 def story(two_hosts_template, tmp_path_factory):
-    """Replicate one ordinary mail between large hosts. Then replicate four irregular ones in a pull that crashes once."""
+    """Replicate one mail and two edits between large hosts. Then replicate four irregular mails in a pull that crashes once."""
     with large_hosts(two_hosts_template, tmp_path_factory.mktemp("hosts")) as sites:
-        story = SimpleNamespace(sites=sites, jobs=jobs_for_one_mail(sites))
+        story = SimpleNamespace(sites=sites, rows_read=rows_read_for_one_mail(sites, "ordinary"))
+        post(sites, "deferred", delay=1.5 * CYCLE)
         sites["redmond"].submit(old_item_edits(sites.spark), "PFS1", "/Sales", at=sites.now)
         with completed_stages(sites.spark) as story.revision_stages:
             assert sites.step(wait=CYCLE) == 2
-        post(sites, "deferred", delay=1.5 * CYCLE)
-        story.rows_read = rows_read_for_one_mail(sites, "ordinary")
 
         story.deferred_before = copies(sites, "deferred")
         [(known_id,)] = sites.spark.sql("SELECT md5('17')").collect()
@@ -118,11 +117,13 @@ def test_one_mail_is_replicated_without_a_scan(story):
 
 
 @pytest.mark.exhaustive
-def test_one_mail_takes_as_few_jobs_as_in_empty_lakes(story, two_hosts, monkeypatch):
-    monkeypatch.delenv(limits.CACHE_VARIABLE)
+def test_one_mail_takes_as_few_jobs_as_in_empty_lakes(two_hosts_template, two_hosts, tmp_path, monkeypatch):
+    with large_hosts(two_hosts_template, tmp_path / "large") as sites:
+        large = jobs_for_one_mail(sites)
+    monkeypatch.delenv(limits.CACHE_VARIABLE, raising=False)  # `story` sets it for the rest of the module
     empty = jobs_for_one_mail(two_hosts)
-    print(f"Stages: {len(story.jobs)}, in empty lakes {len(empty)}")
-    assert 0 < len(story.jobs) <= len(empty) + 10
+    print(f"Stages: {len(large)}, in empty lakes {len(empty)}")
+    assert 0 < len(large) <= len(empty) + 10
 
 
 def test_edits_of_old_items_are_replicated_without_a_scan(story):
