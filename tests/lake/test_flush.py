@@ -4,6 +4,7 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
+from pfspark import cli
 from pfspark.errors import UsageError
 from pfspark.lake import Lake
 from pfspark.replication.round_times import last_round_times
@@ -21,6 +22,15 @@ ORGANIZATIONS = {
 }
 
 
+def test_flush_command_delivers_a_post(idle_lake_path, spark):
+    with Lake.open(idle_lake_path, spark) as lake:
+        lake.post("PFS1", "/Sales", b"second", "second")
+    assert cli.run(["run", "--flush", "--lake", str(idle_lake_path)]) == 0
+    with Lake.open(idle_lake_path, spark) as lake:
+        assert lake.read("PFS2", "/Sales", "second") == b"second"
+
+
+@pytest.mark.exhaustive
 def test_flush_delivers_what_no_setting_holds_back(spark, tmp_path, run):
     """The posts wait for a cycle in ten hours. In "new replica", PFS1 must learn of PFS3's replica before it sends."""
     start = datetime.now(UTC) - timedelta(hours=14)

@@ -38,9 +38,10 @@ def replicated(org, *names):
 
 def shown(org, folder="/F"):
     """Return the live items, on which both stores must agree, as (item, name, body, losers)."""
-    rows = org.items(folder=folder, bodies=True).where("not deleted").collect()
+    rows = [row for row in org.items(folder=folder).collect() if not row["deleted"]]
+    bodies = {row["hash"]: row["body"] for row in org.lake._context.tables.driver.arrow("content").to_pylist()}
     first, second = (
-        sorted((row["item"], row["name"], bytes(row["body"]).decode(), row["losers"]) for row in rows if row["store"] == store)
+        sorted((row["item"], row["name"], bodies[row["hash"]].decode(), row["losers"]) for row in rows if row["store"] == store)
         for store in STORES
     )
     assert first == second

@@ -13,7 +13,7 @@ from pfspark.errors import NameWarning, RefusedError, UsageError, ViolationError
 from pfspark.lake import Lake
 from pfspark.lake.configuration.directory import set_suspended
 from pfspark.spark.graph.dag import RULES
-from tests.support.lakes import DAY, LakeCopier
+from tests.support.lakes import DAY, LakeCopier, failed_checks
 from tests.support.mutation import replace_rule
 
 MBOX = (
@@ -264,7 +264,13 @@ def test_round_that_violates_invariant_is_not_committed(lake: Lake, monkeypatch:
     assert before == {record["store"]: record["applied"] for record in lake.lines("state") if record["folder"] == "/Sales"}
     assert lake.round(now=at).round
     assert lake.items("PFS1", "/Sales").where("name = 'once'").count() == 1
-    assert not any(record.get("rows") for record in lake.audit())
+    lake.close()
+
+
+@pytest.mark.exhaustive
+def test_lake_passes_the_audit(lake: Lake) -> None:
+    """By now, the lake has moved a replica and refused a round."""
+    assert failed_checks(lake) == set()
     lake.close()
 
 

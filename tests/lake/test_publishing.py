@@ -2,6 +2,7 @@
 
 import json
 import shutil
+from contextlib import contextmanager
 from datetime import datetime
 from pathlib import Path
 from types import SimpleNamespace
@@ -44,6 +45,16 @@ def assert_shows(lake, target, row):
 
 
 @pytest.fixture(scope="module")
+def first_round(idle_lake_template, spark, tmp_path_factory):
+    """A run has published one round, in which PFS1 has posted."""
+    root = tmp_path_factory.mktemp("first")
+    with Lake.open(shutil.copytree(idle_lake_template, root / "lake"), spark) as lake:
+        lake.post("PFS1", "/Sales", b"second", name="second", at=at("08:00"))
+        lake.run(at("08:00"), publish=root / "published")
+    return SimpleNamespace(lake=root / "lake", target=root / "published")
+
+
+@pytest.fixture(scope="module")
 def outage(idle_lake_template, spark, tmp_path_factory):
     """PFS2 misses a post, detects the gap and fills it. Meanwhile one folder is deleted, and two get its path."""
     root = tmp_path_factory.mktemp("publishing")
@@ -61,14 +72,34 @@ def outage(idle_lake_template, spark, tmp_path_factory):
     return SimpleNamespace(lake=root / "lake", target=target)
 
 
+@contextmanager
+def copy_of(story, spark, root):
+    """Yield an open copy of a story's lake, and a copy of its target."""
+    with Lake.open(shutil.copytree(story.lake, root / "lake"), spark) as lake:
+        yield lake, shutil.copytree(story.target, root / "published")
+
+
 @pytest.fixture
 def copied(outage, spark, tmp_path):
-    """An open copy of the lake of `outage`, and a copy of its target."""
-    with Lake.open(shutil.copytree(outage.lake, tmp_path / "lake"), spark) as lake:
-        yield lake, shutil.copytree(outage.target, tmp_path / "published")
+    with copy_of(outage, spark, tmp_path) as copy:
+        yield copy
+
+
+@pytest.fixture
+def published_once(first_round, spark, tmp_path):
+    with copy_of(first_round, spark, tmp_path) as copy:
+        yield copy
 
 
 @pytest.mark.integration
+def test_run_publishes_its_round(published_once):
+    lake, target = published_once
+    [row] = publications(target)
+    assert f"{row['at']:%H:%M}" == "08:00"
+    assert_shows(lake, target, row)
+
+
+@pytest.mark.exhaustive
 def test_each_published_version_equals_the_queries_as_of_its_round(outage, spark):
     rows = publications(outage.target)
     with Lake.open(outage.lake, spark) as lake:
@@ -85,7 +116,7 @@ def test_each_published_version_equals_the_queries_as_of_its_round(outage, spark
     assert any(stored(outage.target, "replicas")["id"].to_pylist()), "the story must have an ambiguous path"
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_change_feed_has_only_the_rows_that_changed(outage, spark):
     feed = spark.sql(f"SELECT * FROM table_changes('delta.`{outage.target}/folders`', 2)")
     assert {row["path"] for row in feed.collect()} == {"/Old"}
@@ -100,9 +131,9 @@ def test_change_feed_has_only_the_rows_that_changed(outage, spark):
 
 
 @pytest.mark.integration
-def test_without_a_new_round_nothing_is_written(copied, run):
+def test_without_a_new_round_nothing_is_written(published_once, run):
     """A pending edit, a directory change and a claimed round number are no round."""
-    lake, target = copied
+    lake, target = published_once
     lake.post("PFS1", "/Sales", b"pending", at=at("09:00"))
     lake.store("PFS3", "Paris")
     with lake._context.tables.writing() as writer:
@@ -131,15 +162,15 @@ def test_failed_publication_fails_no_round_and_an_idle_run_repairs_it(copied, sp
 
 @pytest.mark.integration
 @pytest.mark.data_loss
-def test_target_with_other_data_is_refused_and_left_alone(outage, copied, spark, tmp_path):
-    lake, _ = copied
+def test_target_with_other_data_is_refused_and_left_alone(first_round, published_once, spark, tmp_path):
+    lake, _ = published_once
     (tmp_path / "files" / "gaps").mkdir(parents=True)
     (tmp_path / "files" / "gaps" / "notes.txt").write_text("mine")
-    spark.sql(f"CREATE TABLE delta.`{tmp_path}/clones/folders` SHALLOW CLONE delta.`{outage.lake}/stores`")
+    spark.sql(f"CREATE TABLE delta.`{tmp_path}/clones/folders` SHALLOW CLONE delta.`{first_round.lake}/stores`")
     for target, message in (
         (tmp_path / "clones", "table `folders` was not created by a publication"),
         (tmp_path / "files", "table `gaps` was not created by a publication"),
-        (outage.lake, "table `replicas` was not created by a publication"),
+        (first_round.lake, "table `replicas` was not created by a publication"),
         (tmp_path / "lake", "part of the lake"),
     ):
         with unchanged(target), pytest.raises(RefusedError, match=message):
@@ -148,8 +179,8 @@ def test_target_with_other_data_is_refused_and_left_alone(outage, copied, spark,
         lake.publish(tmp_path / "lake" / "published")
     with pytest.raises(UsageError, match="target is empty"):
         lake.publish("")
-    with unchanged(outage.target), pytest.raises(RefusedError, match="published by another lake"):
-        Lake.create(tmp_path / "other", spark).publish(outage.target)
+    with unchanged(first_round.target), pytest.raises(RefusedError, match="published by another lake"):
+        Lake.create(tmp_path / "other", spark).publish(first_round.target)
 
 
 @pytest.mark.exhaustive

@@ -12,6 +12,7 @@ from pfspark.errors import RefusedError, UsageError
 from pfspark.lake import Lake
 from pfspark.lake.submission import columns
 from pfspark.lake.submission.bulk import SubmitResult
+from tests.support.hosts import FEW_ROUNDS
 from tests.support.lakes import DAY, GOLDEN_LAKES
 from tests.support.selection import only
 
@@ -203,7 +204,9 @@ def test_repeated_batch_submits_nothing(lake, rows, spark, caplog):
 
 @pytest.mark.data_loss
 @pytest.mark.usefixtures("as_shipped")
-@pytest.mark.parametrize("point", ["before content", "after content", "before edits", "after edits"])
+@pytest.mark.parametrize(
+    "point", only("before edits", "after edits", among=["before content", "after content", "before edits", "after edits"])
+)
 def test_interrupted_batch_is_submitted_whole_or_not_at_all(idle_lake_path, spark, rows, point):
     def interrupt(reached):
         if reached == point:
@@ -240,9 +243,14 @@ def test_lake_of_an_older_release_gains_the_batch_columns(tmp_path, spark, rows,
         assert lake.items("PFS1").where("name like 'n_'").count() == 3
 
 
+@pytest.fixture
+def sites(two_hosts_template, tmp_path):
+    with two_hosts_template.copy(tmp_path, **FEW_ROUNDS) as copy:
+        yield copy
+
+
 @pytest.mark.data_loss
-def test_rebuilt_host_knows_its_batches_and_edit_ids(two_hosts, rows, caplog):
-    sites = two_hosts
+def test_rebuilt_host_knows_its_batches_and_edit_ids(sites, rows, caplog):
     batch, keyed = rows({"body": "a", "name": "a"}, {"body": "unnamed"}), rows({"body": "k", "name": "k", "edit_id": "k"})
     with pytest.raises(RefusedError, match="belongs to host paris"):
         sites["redmond"].submit(batch, "PFS2", "/Sales")
