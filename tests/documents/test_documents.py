@@ -56,20 +56,25 @@ def sources(tmp_path_factory):
     return root
 
 
-@pytest.fixture(scope="module")
-def sites(two_hosts_template, sources, tmp_path_factory):
-    """Two hosts that have replicated Redmond's imports of the `sources`. Each test uses one of the two folders."""
-    with two_hosts_template.copy(tmp_path_factory.mktemp("sites")) as sites:
-        for name, files in (("Tree", 12), ("Plans", 2)):
-            sites["redmond"].folder_create("PFS1", f"/{name}", ["PFS1", "PFS2"], at=sites.now)
-            assert imported(sites["redmond"], sources / name, folder=f"/{name}", at=sites.now) == {"posted": files}
-        sites.settle()
-        yield sites
+@pytest.fixture
+def sites(two_hosts_template, tmp_path):
+    with two_hosts_template.copy(tmp_path / "sites") as copy:
+        yield copy
+
+
+def replicate(sites, directory):
+    """Import a directory into a new folder at Redmond, wait until Paris has it, and return the counts of the import."""
+    folder = f"/{directory.name}"
+    sites["redmond"].folder_create("PFS1", folder, ["PFS1", "PFS2"], at=sites.now)
+    counts = imported(sites["redmond"], directory, folder=folder, at=sites.now)
+    sites.settle()
+    return counts
 
 
 @pytest.mark.exhaustive
 @pytest.mark.data_loss
 def test_tree_passes_through_two_hosts_unchanged(sites, sources, tmp_path):
+    assert replicate(sites, sources / "Tree") == {"posted": 12}
     assert exported(sites["paris"], tmp_path / "out", "PFS2", "/Tree") == contents(sources / "Tree")
     os.utime(tmp_path / "out" / "readme")  # as in a copy that does not preserve times
     assert imported(sites["paris"], tmp_path / "out", "PFS2", "/Tree", at=sites.now, delete=True) == {"known": 12}
@@ -193,7 +198,8 @@ def test_export_with_suffixes_is_known_when_imported(sales, tmp_path, monkeypatc
 
 
 @pytest.mark.data_loss
-def test_concurrent_imports_at_two_hosts_lose_nothing(sites, tmp_path, spark):
+def test_concurrent_imports_at_two_hosts_lose_nothing(sites, sources, tmp_path, spark):
+    assert replicate(sites, sources / "Plans") == {"posted": 2}
     redmond, paris = sites["redmond"], sites["paris"]
     here, there = (write_files(tmp_path / name, PLANS) for name in ("here", "there"))
     write_files(here, {"plan.txt": b"redmond", "both": b"r", "dir/a": b"r"})
