@@ -16,6 +16,7 @@ from pfspark.lake import Lake
 from pfspark.spark.data.conversion import rows_of
 from pfspark.storage.failures import SPARK_ERRORS
 from tests.support.lakes import DAY, vacuum_local_history
+from tests.support.selection import only
 
 pytestmark = pytest.mark.integration
 
@@ -111,8 +112,8 @@ def history(idle_lake_template: Path, spark: SparkSession, tmp_path_factory: pyt
 @pytest.mark.parametrize(
     ("folder", "since", "as_of", "expected"),
     [
-        ("/Moved", "start", "created", [("Moved", b"/Moved")]),
-        ("/Sales", "start", "created", []),
+        pytest.param("/Moved", "start", "created", [("Moved", b"/Moved")], marks=pytest.mark.exhaustive),
+        pytest.param("/Sales", "start", "created", [], marks=pytest.mark.exhaustive),
         ("/Sales", "created", "missed", [("first", b"loser")]),
         ("/Sales", "missed", "backfilled", [("first", b"winner"), ("late", b"late")]),
         ("/Sales", "backfilled", "backfilled", []),
@@ -168,7 +169,7 @@ def test_folder_that_is_unknown_at_both_rounds_is_an_error(history: History) -> 
 
 
 @pytest.mark.data_loss
-@pytest.mark.parametrize("table", ["changes", "state", "folder_properties"])
+@pytest.mark.parametrize("table", only("changes", among=["changes", "state", "folder_properties"]))
 def test_since_beyond_the_retained_history_says_how_to_start_over(lake: Lake, spark: SparkSession, table: str) -> None:
     lake.folder_create("PFS1", "/Other", ["PFS1"], at=f"{DAY}01:06:00Z")
     lake.round(f"{DAY}01:06:00Z")
