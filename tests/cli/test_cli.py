@@ -11,7 +11,7 @@ import sys
 from collections.abc import Callable
 from importlib.metadata import PackageNotFoundError, version
 from pathlib import Path
-from typing import cast
+from typing import Any, cast
 
 import pytest
 import typer
@@ -302,6 +302,20 @@ def test_play_json_output(run: Callable[..., str], two_rounds: str) -> None:
         "org": "Two rounds", "at": "2026-01-05T00:15:00Z", "kind": "end", "rounds": 2, "converged": True, "missing": 0,
         "violations": 0,
     }  # fmt: skip
+
+
+@pytest.mark.integration
+def test_played_lake_has_an_event_log_and_referrals(run: Callable[..., str], two_rounds: str, tmp_path: Path) -> None:
+    def records(*command: str) -> list[dict[str, Any]]:
+        return [json.loads(line) for line in run(*command, "--lake", str(tmp_path / "lake"), "--json").splitlines()]
+
+    records("play", two_rounds)
+    events = [(each["at"][11:16], each["store"], each["type"]) for each in records("log", "events")]
+    assert events == [("00:00", "PFS1", "0x4"), ("00:15", "PFS2", "0x4")]
+    assert {each["store"]: each["stores"] for each in records("referrals")} == {
+        "PFS1": ["PFS1", "PFS2"],
+        "PFS2": ["PFS2", "PFS1"],
+    }
 
 
 @pytest.mark.exhaustive

@@ -20,7 +20,7 @@ from pfspark.cli.output import progress
 from pfspark.lake import Lake
 from pfspark.lake.reading.snapshots import open_reader
 
-pytestmark = pytest.mark.integration
+pytestmark = pytest.mark.exhaustive
 
 SCENARIO = Path(__file__).parents[2] / "conf" / "scenarios" / "replica_removed.toml"
 REPLIDS = ("--replid", "2=PFS1", "--replid", "3=PFS2")
@@ -62,7 +62,6 @@ def test_event_log_of_replica_removal(run: Callable[..., str], lake: str) -> Non
     ]
 
 
-@pytest.mark.exhaustive
 def test_text_event_log_round_trips(run: Callable[..., str], lake: str, spark: SparkSession, tmp_path: Path) -> None:
     with Lake.open(lake, spark) as opened:
         records = list(opened.lines("events"))
@@ -80,7 +79,6 @@ def test_text_event_log_round_trips(run: Callable[..., str], lake: str, spark: S
     assert run("log", "events", "--read", str(tmp_path / "log"), *REPLIDS, stderr="2 PFS1") == text.replace(records[0]["org"], "")
 
 
-@pytest.mark.exhaustive
 def test_event_log_filters_and_usage_errors(run: Callable[..., str], lake: str) -> None:
     hierarchy_events = run_json(run, "log", "events", "--lake", lake, "--store", "PFS2", "--folder", "1-1")
     assert [record["event"] for record in hierarchy_events] == [3028, 3028]
@@ -91,7 +89,6 @@ def test_event_log_filters_and_usage_errors(run: Callable[..., str], lake: str) 
     run("log", "events", "--read", str(SCENARIO), "--replid", "PFS1", code=2, stderr="Use HEX=ORIGIN")
 
 
-@pytest.mark.exhaustive
 def test_follow_prints_new_events(
     lake: str, spark: SparkSession, tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
