@@ -26,6 +26,8 @@ from tests.support.connect_story import FEATURES, INTERVAL, play
 pytestmark = pytest.mark.integration
 
 MAPPING_COLUMNS = OPTIONAL_TABLES[IMAP_MAPPING].names
+ROW_SIZES, MAIL_SIZES = [("n0", 0), ("n1", 36), ("n2", 36)], [("one", 20)]
+IMPORTED_ONCE = [{"posted": 1, "known": 0, "unkept": 0}, {"posted": 0, "known": 1, "unkept": 0}]
 
 
 @pytest.fixture(scope="module")
@@ -66,6 +68,7 @@ def backed_up_mapping(backup, spark):
     return tables.snapshot().arrow(IMAP_MAPPING)
 
 
+@pytest.mark.exhaustive
 @pytest.mark.data_loss
 def test_item_is_replicated(replication):
     assert (replication.module, replication.items, replication.converged) == ("pyspark.sql.connect.dataframe", ["first"], True)
@@ -110,18 +113,25 @@ def assert_submitted_once(seen):
     assert seen.submitted == [SubmitResult(3, 0), SubmitResult(0, 3)]
     assert seen.unknown_item.startswith("Nothing was submitted. 1 row has an `item`")
     assert seen.deleted == SubmitResult(1, 0)
-    assert seen.imported == [{"posted": 1, "known": 0, "unkept": 0}, {"posted": 0, "known": 1, "unkept": 0}]
-    assert seen.sizes == [("n0", 0), ("n1", 36), ("n2", 36), ("one", 20)]
 
 
 @pytest.mark.exhaustive
 @pytest.mark.data_loss
 def test_rows_and_mail_are_submitted_once(submission):
     assert_submitted_once(submission)
+    assert (submission.imported, submission.sizes) == (IMPORTED_ONCE, ROW_SIZES + MAIL_SIZES)
 
 
-def test_rows_and_mail_beyond_the_cache_are_submitted_once(uncached_submission):
+def test_rows_beyond_the_cache_are_submitted_once(uncached_submission):
     assert_submitted_once(uncached_submission)
+    assert uncached_submission.sizes == ROW_SIZES
+
+
+@pytest.mark.exhaustive
+@pytest.mark.usefixtures("uncached_submission")
+def test_mail_beyond_the_cache_is_imported_once(uncached_import):
+    """The submitted rows fill the cache."""
+    assert (uncached_import.imported, uncached_import.sizes) == (IMPORTED_ONCE, MAIL_SIZES)
 
 
 @pytest.mark.exhaustive
@@ -215,6 +225,7 @@ def test_table_is_copied_and_its_conflict_is_listed(table_sync):
     assert table_sync.conflicts == [(1, "source", "PFS1")]
 
 
+@pytest.mark.exhaustive
 @pytest.mark.data_loss
 def test_lease_keeps_a_second_sync_out(directory_pull):
     assert (directory_pull.second_sync_codes, directory_pull.counts) == ([4], {"pulled": 1})

@@ -10,6 +10,7 @@ import os
 import re
 import shutil
 import signal
+from contextlib import contextmanager
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from unittest import mock
@@ -94,23 +95,38 @@ def backfill(story, seen):
 
 @feature({"/Submitted": ONE})
 def submission(story, seen):
-    _submit_and_import(story, story.lake, "/Submitted", seen)
+    _submit_rows(story, story.lake, "/Submitted", seen)
+    seen.imported = _import_twice(story, story.lake, "/Submitted")
     yield After.ROUND_1
     seen.sizes = _body_sizes(story.lake, "/Submitted")
 
 
 @feature({"/Large": ONE})
 def uncached_submission(story, seen):
-    """The same with more rows than the driver's cache holds."""
-    with mock.patch.dict(os.environ, PFSPARK_CACHE_ROWS="2"), Lake.open(story.schema, story.spark) as lake:
-        _submit_and_import(story, lake, "/Large", seen)
+    """Submit more rows than the driver's cache holds."""
+    with _with_small_cache(story) as lake:
+        _submit_rows(story, lake, "/Large", seen)
     yield After.ROUND_1
     seen.sizes = _body_sizes(story.lake, "/Large")
 
 
-def _submit_and_import(story, lake, folder, seen):
-    spark, at, file = story.spark, story.now, story.directory / "in.eml"
-    file.write_bytes(b"Subject: one\n\nhello\n")
+@feature({"/Imported": ONE})
+def uncached_import(story, seen):
+    """Import mail into a lake with more edits than the driver's cache holds."""
+    with _with_small_cache(story) as lake:
+        seen.imported = _import_twice(story, lake, "/Imported")
+    yield After.ROUND_1
+    seen.sizes = _body_sizes(story.lake, "/Imported")
+
+
+@contextmanager
+def _with_small_cache(story):
+    with mock.patch.dict(os.environ, PFSPARK_CACHE_ROWS="2"), Lake.open(story.schema, story.spark) as lake:
+        yield lake
+
+
+def _submit_rows(story, lake, folder, seen):
+    spark, at = story.spark, story.now
     rows = spark.range(0, 3, 1, 2).selectExpr("concat('n', id) as name", "uuid() as body", f"concat('{folder}', id) as edit_id")
 
     def delete(item):
@@ -122,7 +138,12 @@ def _submit_and_import(story, lake, folder, seen):
     except RefusedError as error:
         seen.unknown_item = str(error)
     seen.deleted = delete(f"@{folder}0")
-    seen.imported = [lake.import_mail(file, "PFS1", folder, at=at) for _ in range(2)]
+
+
+def _import_twice(story, lake, folder):
+    file = story.directory / "in.eml"
+    file.write_bytes(b"Subject: one\n\nhello\n")
+    return [lake.import_mail(file, "PFS1", folder, at=story.now) for _ in range(2)]
 
 
 def _body_sizes(lake, folder, store="PFS1"):
