@@ -13,8 +13,8 @@ MAX_QUERIES = {"sending pass": 30, "sending round": 30, "pulling round": 40, "wr
 """The limits for one changed row. Each has two to spare: a new cycle takes a commit, and a slow step another check."""
 
 
-def run_script(service, name, kind="serverless"):
-    command = compute.command(kind, service, Path(compute.__file__).with_name(name))
+def run_script(service, name, *arguments, kind="serverless"):
+    command = compute.command(kind, service, Path(compute.__file__).with_name(name), *arguments)
     done = subprocess.run(command, env=environment(), capture_output=True, text=True)
     assert done.returncode == 0, done.stderr[-5000:]
     print(done.stdout)
@@ -26,11 +26,23 @@ def seen(service):
     return run_script(service, "catalog_hosts.py")
 
 
+@pytest.fixture(scope="module")
+def copied(service, request):
+    """The observations of `catalog_schema.py`. The table `orders` and code generation are added if a selected test needs them."""
+    if any("orders" in item.fixturenames for item in request.session.items if item.path == request.path):
+        return run_script(service, "catalog_schema.py", "orders")
+    return run_script(service, "catalog_schema.py", kind="interpreting")
+
+
+@pytest.fixture
+def orders(copied):
+    return copied["orders"]
+
+
 @pytest.mark.integration
-def test_table_of_a_schema_is_copied_and_updated(service):
-    seen = run_script(service, "catalog_schema.py", "interpreting")
-    assert seen["results"] == [{"rows_sent": 3}, {"rows_written": 3}, {"rows_sent": 1}, {"rows_written": 1}]
-    assert seen["rows"] == [[0, "old", "[1]"], [1, "new", "[1]"], [2, "old", "[1]"]]
+def test_table_of_a_schema_is_copied_and_updated(copied):
+    assert copied["results"] == [{"rows_sent": 3}, {"rows_written": 3}, {"rows_sent": 1}, {"rows_written": 1}]
+    assert copied["rows"] == [[0, "old", "[1]"], [1, "new", "[1]"], [2, "old", "[1]"]]
 
 
 @pytest.mark.exhaustive
@@ -94,7 +106,6 @@ def test_declared_sites_writers_and_columns_hold(service):
 
 
 @pytest.mark.exhaustive
-def test_copy_has_the_types_defaults_and_constraints_of_its_source(service):
-    seen = run_script(service, "catalog_takeover.py")
-    assert not any(seen["problems"]) and seen["refused"] == [True, True, False]
-    assert seen["rows"] == [[code, "2026-01-05 12:00:00", 7] for code in ("AB  ", "CD  ")]
+def test_copy_has_the_types_defaults_and_constraints_of_its_source(orders):
+    assert not any(orders["problems"]) and orders["refused"] == [True, True, False]
+    assert orders["rows"] == [[code, "2026-01-05 12:00:00", 7] for code in ("AB  ", "CD  ")]
