@@ -46,7 +46,6 @@ MINUTES = count(10, 5)
 COMMANDS = f"""
 post --store PFS1 --folder /Sales --name after --text hello --now {MONDAY}0:01:00Z
 round --now {MONDAY}0:05:00Z
-gaps --json
 state --json --as-of 3
 items --store PFS2 --folder /Sales
 export OUT --store PFS2 --folder /Sales

@@ -22,6 +22,7 @@ from pyspark.sql import SparkSession
 
 from pfspark.lake import Lake
 from pfspark.mail import discovery, processes
+from pfspark.spark.runtime.tuning import SMALL_SETTINGS
 from tests.support import batch_job, cluster
 from tests.support.lakes import failed_checks
 from tests.support.processes import ROOT, SHORT_LIVED, environment, spark_submit
@@ -80,6 +81,8 @@ def job(with_gaps: Path, tmp_path_factory: pytest.TempPathFactory, request: pyte
 
     settings = cluster.cluster_settings(directory / "events", executors=1)  # its replacement is the second
     settings |= SHORT_LIVED | {"spark.executorEnv.PYTHONPATH": "deps"}
+    if not request.config.getoption("--exhaustive"):  # in CI, the job of test_readme.py has Spark's own settings for plans
+        settings |= SMALL_SETTINGS
     steps = ["play"] * any(getattr(item, "function", None) is test_play_converges for item in request.session.items)
     command = spark_submit("--archives", f"{build_archive(directory)}#deps", "job.py", *steps, settings=settings)
     return Job(directory, subprocess.run(command, env=env, cwd=directory, capture_output=True, text=True))
