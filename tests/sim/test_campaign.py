@@ -3,8 +3,8 @@
     pytest -m campaign --campaign-orgs 100 --campaign-rounds 64 --seed 101
     pytest -m planted                               # all mutations, and the checks that caught each
 
-All organizations run in scoped rounds, as in a large lake. A fifth of them, and the regression seeds, also run in rounds
-that read all folders.
+All organizations run in scoped rounds, as in a large lake. A fifth of them also run in rounds that read all folders. With
+`--exhaustive`, so do the regression seeds.
 
 Every run applies `DEFAULT_BUGS`. Each bug runs in scenarios that expose it regardless of `--seed` and the number of scenarios.
 """
@@ -134,7 +134,8 @@ def seeds(config: pytest.Config, *, scoped: bool = True) -> list[int]:
     first = config.getoption("--seed")
     requested = range(first, first + config.getoption("--campaign-orgs"))
     chosen = requested if scoped else requested[::5]
-    return [*chosen, *(seed for seed in REGRESSION_SEEDS if seed not in chosen and len(requested) > 1)]
+    has_regressions = len(requested) > 1 and (scoped or config.getoption("--exhaustive"))
+    return [*chosen, *(seed for seed in REGRESSION_SEEDS if has_regressions and seed not in chosen)]
 
 
 @cache

@@ -122,6 +122,7 @@ def scoped_run_context(config: pytest.Config) -> Iterator[None]:
         yield
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.data_loss
 def test_engine_matches_oracle_on_deep_trees(scenario_records: Mapping[str, list[dict[str, Any]]], seed: int) -> None:
