@@ -25,10 +25,17 @@ from tests.support.syncs import Killed, held, items, lake_with_stores, problems,
 pytestmark = [pytest.mark.integration, pytest.mark.data_loss]
 
 
+@pytest.fixture(scope="module")
+def template(spark, tmp_path_factory):
+    path = tmp_path_factory.mktemp("one store") / "lake"
+    lake_with_stores(path, spark, "A").close()
+    return path
+
+
 @pytest.fixture
-def lake(spark, tmp_path):
-    with lake_with_stores(tmp_path / "lake", spark, "A") as created:
-        yield created
+def lake(template, spark, tmp_path):
+    with Lake.open(shutil.copytree(template, tmp_path / "lake"), spark, ahead=True) as opened:
+        yield opened
 
 
 @pytest.fixture

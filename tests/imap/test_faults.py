@@ -104,7 +104,8 @@ def test_unreadable_and_unlisted_mail_blocks_nothing_and_is_not_taken_for_delete
     assert cli.run([*shlex.split(undo), "--lake", lake._context.where]) == 0
     lake.round()
     assert sync(lake, proxy, delete=True) == {"known": 10, "pushed": 4}
-    assert subjects(server) == items(lake) | {"Flagged": ["flagged"]} and len(items(lake)["Restored"]) == 3
+    in_lake = items(lake)
+    assert subjects(server) == in_lake | {"Flagged": ["flagged"]} and len(in_lake["Restored"]) == 3
 
 
 def test_failed_appends_leave_one_copy_and_block_no_other_mail(lake, server, proxy):
@@ -156,7 +157,8 @@ def test_failed_appends_leave_one_copy_and_block_no_other_mail(lake, server, pro
     proxy.fault = lambda command, send: send(command)
     assert sync(lake, proxy, delete=True) == {"pushed": 7, "known": 8, "expunged": 1}
     lake.round()
-    assert subjects(server) == items(lake) and items(lake)["Cut"] == ["Cut 2"] and sum(map(len, items(lake).values())) == 15
+    in_lake = items(lake)
+    assert subjects(server) == in_lake and in_lake["Cut"] == ["Cut 2"] and sum(map(len, in_lake.values())) == 15
 
 
 @pytest.mark.exhaustive
