@@ -35,6 +35,7 @@ from pfspark.mail.writing import Message, write_eml, write_mbox
 from tests.support import mail_generator
 from tests.support.mail_generator import find
 from tests.support.processes import environment
+from tests.support.selection import only
 
 DEMO = Path(__file__).parents[2] / "conf" / "demo.mbox"
 HEADERS = b"Subject: x\nFrom: jean@example.com\n\nx\n"
@@ -304,7 +305,12 @@ def rows(frame, *columns: str) -> list[tuple]:
     return [tuple(row) for row in frame.select(*columns).toLocalIterator()]
 
 
-@pytest.fixture(scope="module", params=["executors", "local"])
+READERS = ("executors", "local")
+with_each_reader_in_ci = pytest.mark.parametrize("batches", READERS, indirect=True)
+"""For tests of batches. Both readers parse with the same code, but each forms its own batches."""
+
+
+@pytest.fixture(scope="module", params=only("local", among=READERS))
 def batches(spark, request):
     """Return a function that yields DataFrames of messages, parsed on the executors or in local processes."""
 
@@ -392,6 +398,7 @@ def test_single_message_files_round_trip(read_frame, tmp_path, samples, layout):
 
 @pytest.mark.integration
 @pytest.mark.data_loss
+@with_each_reader_in_ci
 @pytest.mark.parametrize("count", [100, pytest.param(400, marks=pytest.mark.exhaustive)])
 def test_range_and_batch_sizes_do_not_affect_rows(read_frame, batches, spark, tmp_path, count):
     raws = [mail_generator.in_mbox(sample.raw) for sample in mail_generator.sample_mails(count) if len(sample.raw) < 10_000]
@@ -416,6 +423,7 @@ def test_range_and_batch_sizes_do_not_affect_rows(read_frame, batches, spark, tm
 
 @pytest.mark.data_loss
 @pytest.mark.integration
+@with_each_reader_in_ci
 def test_reimport_keeps_edit_ids_and_duplicates_get_distinct_ids(batches, tmp_path):
     once, twice, new = HEADERS, b"Subject: twice\n\nx\n", b"Subject: new\n\nx\n"
     mail_generator.write_mbox(tmp_path / "box", [once, twice, twice], seed=1)
