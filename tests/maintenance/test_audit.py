@@ -99,7 +99,8 @@ FORGED = hashlib.sha256(b"forged").hexdigest()
         pytest.param(["DELETE FROM {edits}"], {"edits"}, marks=pytest.mark.exhaustive),
         (["UPDATE {messages} SET priority = 'urgent'", "UPDATE {changes} SET size = 7, made_at = at WHERE name = 'first'"],
          {"facts", "edits", "sizes"}),
-        (["UPDATE {folder_properties} SET value = 'other' WHERE property = 'name'"], {"facts"}),
+        pytest.param(["UPDATE {folder_properties} SET value = 'other' WHERE property = 'name'"], {"facts"},
+                     marks=pytest.mark.exhaustive),
     ],
     ids=["a body and its change", "a name", "all edits", "a message and a size", "a state table"],
 )  # fmt: skip

@@ -16,7 +16,8 @@ from pfspark.lake import Lake
 from pfspark.maintenance.backup import back_up
 from pfspark.storage.backup import backup_files, backup_rows
 from pfspark.storage.delta import table_creation
-from pfspark.storage.delta.delta_log import Log
+from pfspark.storage.delta.delta_log import SYNCED, Log
+from pfspark.storage.rounds.ledger import LEDGER
 from pfspark.storage.tables import Tables
 from tests.support.file_sync import assert_private_tables, mode
 from tests.support.lakes import (
@@ -32,6 +33,7 @@ from tests.support.lakes import (
 )
 from tests.support.power import LOSSES, Disk
 from tests.support.selection import only
+from tests.support.shortcuts import without_shortcuts
 from tests.support.unprivileged import temporary_home
 
 pytestmark = [pytest.mark.integration, pytest.mark.data_loss]
@@ -75,20 +77,29 @@ def test_backup_during_a_round_has_the_previous_round_and_the_pending_edits(sour
     assert "(0 new files, 0 bytes, not verified)" in run("backup", str(target), "--lake", source._context.where, "--no-verify")
 
 
-@pytest.mark.parametrize("syncs_apart", only(15, among=[15, 5]))
-def test_power_failure_during_a_backup_leaves_the_previous_or_the_new_one(syncs_apart, source, spark, tmp_path, as_shipped):
+@pytest.mark.parametrize("syncs_apart", only(30, among=[30, 5]))
+def test_power_failure_during_a_backup_leaves_the_previous_or_the_new_one(syncs_apart, source, spark, tmp_path):
     source.backup(target := tmp_path / "backup", verify=False)
     previous = rows_at(spark, target)
     source.round(NOW)
     source.post("PFS1", "/Sales", b"pending", at=LATER)
-    new, disk, images = rows_at(spark, source._context.where), Disk(target), []
-    with disk.watching(lambda path: images.append(disk.image())):
+    new, disk, images, synced = rows_at(spark, source._context.where), Disk(target), [], []
+
+    def capture(path):
+        """An image reads every file, so take only those that are examined. The last sync follows those of the ledger."""
+        if len(synced) % syncs_apart == 0 or synced[-1] == target / LEDGER / SYNCED:
+            images.append(disk.image())
+        synced.append(path)
+
+    with without_shortcuts(), disk.watching(capture):
         source.backup(target, verify=False)
+    assert synced[-2] == target / LEDGER / SYNCED
     seen = []
-    for nth, image in enumerate([*images[::syncs_apart], images[-1], disk.image()]):
+    for nth, image in enumerate([*images, disk.image()]):
         path = image(tmp_path / str(nth), LOSSES["emptied"])
         seen.append([previous, new].index(rows_at(spark, path)))
-        source.backup(path, verify=False)
+        with without_shortcuts():
+            source.backup(path, verify=False)
         assert rows_at(spark, path) == new
     assert seen == sorted(seen) and (seen[0], seen[-2], seen[-1]) == (0, 1, 1)
 

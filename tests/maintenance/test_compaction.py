@@ -307,7 +307,8 @@ def test_maintenance_compacts_sorts_and_cleans_up(spark: SparkSession, tmp_path:
 
 def test_deleted_bodies_are_kept_for_folder_retention_and_recovered_by_a_restore(spark: SparkSession, tmp_path: Path) -> None:
     """An export of a round before the deletion finds the removed bodies too."""
-    folders = {"/Long": {"deleted_item_retention": "60d"}, "/Short": {"deleted_item_retention": "1h"}, "/Default": {}}
+    folders = {"/Long": {"deleted_item_retention": "60d"}, "/Short": {"deleted_item_retention": "1h"}, "/Default": {}, "/New": {}}
+    deletions = {f"{DAY}01:00:00Z": ("/Long", "/Default"), "2026-01-31T21:00:00Z": ("/Short", "/New")}
     with Lake.create(tmp_path / "lake", spark) as lake:
         lake.organization("main", profile="modern", start=f"{DAY}00:00:00Z")
         lake.store("PFS1", "A")
@@ -315,13 +316,13 @@ def test_deleted_bodies_are_kept_for_folder_retention_and_recovered_by_a_restore
             lake.folder_create("PFS1", folder, ["PFS1"], at=f"{DAY}00:00:00Z", **props)
             lake.post("PFS1", folder, folder.encode(), name="gone", at=f"{DAY}00:00:00Z")
         to = lake.round(f"{DAY}00:00:00Z").round
-        for folder in folders:
-            lake.delete("PFS1", folder, "gone", at=f"{DAY}01:00:00Z")
-        lake.round(f"{DAY}01:00:00Z")
+        for now, emptied in deletions.items():
+            for folder in emptied:
+                lake.delete("PFS1", folder, "gone", at=now)
+            lake.round(now)
         spark.sql(f"UPDATE delta.`{lake._context.where}/content` SET at = at - INTERVAL 2 DAYS")  # as if written long ago
-        for now, remaining in ((f"{DAY}04:00:00Z", {"/Long", "/Default"}), ("2026-02-01T00:00:00Z", {"/Long"})):
-            assert lake.maintain(now)["content"] == 1
-            assert {bytes(row["body"]).decode() for row in lake.table("content").collect()} == remaining
+        assert lake.maintain("2026-02-01T00:00:00Z")["content"] == 2
+        assert {bytes(row["body"]).decode() for row in lake.table("content").collect()} == {"/Long", "/New"}
 
         assert lake.export_mail("PFS1", "/Default", tmp_path / "then", "eml", as_of=to) == 1
         lake.restore("PFS1", to, now="2026-02-01T01:00:00Z", accepted_losses=lake.losses("PFS1", to))

@@ -27,6 +27,7 @@ from pfspark.storage.delta.delta_log import LOG, Log, commit_name
 from pfspark.storage.tables import Tables
 from tests.support.lakes import DAY, SimulatedCrash, crash_at, failed_checks, two_stores
 from tests.support.retained_files import retentions
+from tests.support.selection import only
 
 pytestmark = pytest.mark.integration
 
@@ -221,7 +222,7 @@ def durable(monkeypatch):
 
 
 @pytest.mark.data_loss
-@pytest.mark.parametrize("kind", DAMAGE)
+@pytest.mark.parametrize("kind", only("corrupt data", "last commit", "log", among=DAMAGE))
 def test_repair_returns_to_an_intact_version_and_backups_follow(durable, mapped, table, kind, spark, tmp_path):
     damage, remaining = DAMAGE[kind]
     mapped.backup(target := tmp_path / "backup", verify=False)
