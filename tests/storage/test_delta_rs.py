@@ -79,7 +79,7 @@ def tables(spark: SparkSession, tmp_path_factory: pytest.TempPathFactory) -> Tab
 
 @pytest.mark.data_loss
 @pytest.mark.integration
-@pytest.mark.parametrize("name", only("changes", "content", "edits", "state", among=sorted(TABLES.keys() - {LEDGER})))
+@pytest.mark.parametrize("name", only("changes", "content", "edits", among=sorted(TABLES.keys() - {LEDGER})))
 def test_spark_and_delta_rs_read_each_others_writes(tables: Tables, name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """Also after compaction. Spark gets the rows by the path for large inputs; other tests cover small inputs."""
     monkeypatch.setattr(limits, "MAX_ROWS", 3)

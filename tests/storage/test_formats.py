@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import shutil
 from collections import Counter
+from collections.abc import Sequence
 from dataclasses import replace
 from datetime import timedelta
 from pathlib import Path
@@ -28,7 +29,7 @@ from pfspark.storage.rounds.legacy_digests import digests_by_round
 from pfspark.storage.tables import Tables
 from tests.support.arrow_tables import arrow_state
 from tests.support.golden_lakes import MAIL, golden_lake
-from tests.support.lakes import DAY, GOLDEN_LAKES, SimulatedCrash, crash_at, failed_checks
+from tests.support.lakes import DAY, GOLDEN_LAKES, CommitPoint, SimulatedCrash, crash_at, failed_checks
 from tests.support.selection import only
 from tests.support.shortcuts import without_shortcuts
 
@@ -106,15 +107,21 @@ def test_column_of_later_format_is_added_on_next_append(
 
 @pytest.mark.data_loss
 @pytest.mark.integration
-@pytest.mark.parametrize("format", only(3, among=[1, 2, 3]))
-def test_migration_survives_kills(spark: SparkSession, tmp_path: Path, format: int) -> None:
+@pytest.mark.parametrize(
+    ("format", "points"),
+    [
+        pytest.param(3, KILL_POINTS[1::3], id="3, two points"),
+        *(pytest.param(each, KILL_POINTS, id=str(each), marks=pytest.mark.exhaustive) for each in (1, 2, 3)),
+    ],
+)
+def test_migration_survives_kills(spark: SparkSession, tmp_path: Path, format: int, points: Sequence[CommitPoint]) -> None:
     path = golden_lake(format, tmp_path)
     with Lake.open(path, spark) as lake:
         gaps, past, last = [*lake.lines("gaps")], [*lake.lines("state", 4)], lake._context.tables.last_round()
         *_, certificate = lake.audit()
         assert {*certificate["checks"].values()} == {0}
         assert lake._context.tables.last_round() == last and not any((path / name).exists() for name in STATE_TABLES)
-    for point in KILL_POINTS:
+    for point in points:
         with Lake.open(path, spark, hook=crash_at(point)) as lake:
             with without_shortcuts(), pytest.raises(SimulatedCrash):
                 migrate(lake)

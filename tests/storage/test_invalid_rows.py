@@ -60,7 +60,7 @@ def test_invalid_configuration_disables_only_its_organization(case: str) -> None
     assert "'o' cannot run" in invalid["o"] and expected in invalid["o"] and "Correct the configuration" in invalid["o"]
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_rows_with_null_keys_are_ignored(spark: SparkSession, tmp_path: Path) -> None:
     """The lake still opens, answers queries and runs. It does not wait for an organization without a start time."""
     with Lake.create(tmp_path / "lake", spark) as lake:

@@ -74,10 +74,9 @@ def record_images(root, command, *, at_every_sync):
 @pytest.mark.parametrize(
     ("command", "at_every_sync"),
     [
-        (post, True),
-        *((each, False) for each in (run_round, maintain)),
+        *((each, False) for each in (post, run_round, maintain)),
         *(pytest.param(each, False, marks=pytest.mark.exhaustive) for each in (import_mail, restore)),
-        *(pytest.param(each, True, marks=pytest.mark.exhaustive) for each in (import_mail, run_round, restore, maintain)),
+        *(pytest.param(each, True, marks=pytest.mark.exhaustive) for each in (post, import_mail, run_round, restore, maintain)),
     ],
 )
 def test_power_failure_at_every_commit(command, at_every_sync, copy_busy_lake, spark, tmp_path, monkeypatch):
@@ -176,6 +175,7 @@ def test_acknowledged_post_survives_on_ext4(new_lake_path, spark, tmp_path, monk
         assert (disk.path / "unsynced").read_text() == ""
 
 
+@pytest.mark.exhaustive
 @pytest.mark.usefixtures("as_shipped")
 @pytest.mark.data_loss
 def test_round_is_atomic_on_ext4(busy_lake_path, spark, tmp_path):

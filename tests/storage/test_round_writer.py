@@ -20,15 +20,16 @@ from pfspark.spark.data.conversion import rows_of, schema_of
 from pfspark.spark.data.relation import Relation
 from pfspark.spark.execution.evaluator import Evaluator
 from pfspark.spark.runtime import file_systems
+from pfspark.spark.scratch.scopes import scope
 from pfspark.storage.backends.spark.writer import SparkWriter
 from pfspark.storage.delta import delta_rs
 from pfspark.storage.rounds.digests import table_digests
 from pfspark.storage.rounds.ledger import ROUND_TABLES
 from pfspark.storage.rounds.round_writer import append_round
+from pfspark.storage.scratch import Scratch
 from pfspark.storage.sidecars.sidecar_files import SCRATCH_PREFIX
 from pfspark.storage.tables import Tables
 from tests.support.lakes import failed_checks, registered
-from tests.support.selection import only
 
 pytestmark = pytest.mark.integration
 
@@ -89,21 +90,42 @@ def folder_edit_id(spark: SparkSession, tmp_path: Path) -> Iterator[str]:
         yield edit_id
 
 
-@pytest.mark.data_loss
-@pytest.mark.parametrize("storage", only(["tables"], among=[["tables"], ["files", "tables"]]), ids="+".join)
-def test_large_outputs_are_appended_from_executors(
-    folder_edit_id: str, spark: SparkSession, monkeypatch: pytest.MonkeyPatch, tmp_path: Path, storage: list[str]
-) -> None:
-    """Covers spill files and scratch tables. No large output passes through the driver, and no scratch table remains."""
+def as_on_serverless(spark: SparkSession, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Leave scratch tables as the only storage for large results."""
 
     def refused(_frame: DataFrame, *_args: Any, **_kwargs: Any) -> DataFrame:
         raise PySparkException("[NOT_SUPPORTED_WITH_SERVERLESS] PERSIST TABLE is not supported on serverless compute.")
 
-    def as_on_serverless() -> None:
-        monkeypatch.setattr(file_systems, "executors_are_local", lambda spark: False)
-        monkeypatch.setattr(type(spark.range(1)), "localCheckpoint", refused)
+    monkeypatch.setattr(file_systems, "executors_are_local", lambda spark: False)
+    monkeypatch.setattr(type(spark.range(1)), "localCheckpoint", refused)
 
-    modes = {"files": lambda: None, "tables": as_on_serverless}
+
+@pytest.mark.data_loss
+@pytest.mark.usefixtures("folder_edit_id")
+def test_output_in_a_scratch_table_is_appended_with_its_digest(spark: SparkSession, monkeypatch: pytest.MonkeyPatch) -> None:
+    tables, numbers = Tables.open(spark, SCHEMA), range(1, SENT + 1)
+    evaluator = Evaluator(spark, Scratch(tables).materializer)
+    with monkeypatch.context() as patch, scope():
+        as_on_serverless(spark, patch)
+        patch.setenv(limits.CACHE_VARIABLE, str(MANY - 1))
+        outputs = {"changes": evaluator.run(Relation.lazy(changes(*numbers).frame(spark)).node)}
+        assert outputs["changes"].rows is None and tables.location.list_tables(SCRATCH_PREFIX)
+        appended = append_round(tables, evaluator, 3, outputs)
+        outputs.clear()
+        gc.collect()
+    assert tables.location.list_tables(SCRATCH_PREFIX) == []
+    stored = tables.reader.read_raw("changes")
+    assert sorted(map(tuple, stored.select("round", "cn").collect())) == [(3, cn) for cn in numbers]
+    assert appended.counts == {"changes": SENT}
+    assert appended.digests == table_digests(Evaluator(spark), {"changes": Relation.lazy(stored)})
+
+
+@pytest.mark.exhaustive
+@pytest.mark.data_loss
+def test_large_outputs_are_appended_from_executors(
+    folder_edit_id: str, spark: SparkSession, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    """Covers spill files and scratch tables. No large output passes through the driver, and no scratch table remains."""
     appends: list[tuple[str, str, int]] = []
     scratch_tables: dict[str, set[str]] = {}
     frame_of = SparkWriter.to_dataframe
@@ -118,8 +140,9 @@ def test_large_outputs_are_appended_from_executors(
     monkeypatch.setattr(SparkWriter, "to_dataframe", watched)
     monkeypatch.setenv(limits.CACHE_VARIABLE, str(MANY - 1))
     with Lake.open(SCHEMA, spark) as lake:
-        for nth, mode in enumerate(storage):
-            modes[mode]()
+        for nth, mode in enumerate(("files", "tables")):
+            if mode == "tables":
+                as_on_serverless(spark, monkeypatch)
             scratch_tables[mode] = set()
             at = MONDAY + timedelta(minutes=1 + 5 * nth)
             lake._context.tables.writer.append("edits", posts(folder_edit_id, nth, at))
@@ -131,8 +154,8 @@ def test_large_outputs_are_appended_from_executors(
     with Lake.open(tmp_path / "lake", spark) as lake:
         assert failed_checks(lake) == set()
         held = {line["store"]: line["applied"] for line in lake.lines("state") if line["folder"] == "/Sales"}
-    assert held == {"PFS1": f"PFS1:1-{len(storage) * SENT}"}
-    assert [rows for name, where, rows in appends if (name, where) == ("changes", "there")] == [SENT + 1, SENT][: len(storage)]
+    assert held == {"PFS1": f"PFS1:1-{2 * SENT}"}
+    assert [rows for name, where, rows in appends if (name, where) == ("changes", "there")] == [SENT + 1, SENT]
     assert [each for each in appends if each[1] == "here" and each[2] >= MANY] == []
     assert [mode for mode, tables in scratch_tables.items() if tables] == ["tables"]
 

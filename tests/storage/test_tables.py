@@ -93,6 +93,7 @@ def test_uncommitted_rows_are_excluded_by_list_and_by_join(
     assert {row["store"] for row in stored.collect()} == {"PFS1", "PFS2", "PFS3"}
     valid = lake.snapshot()._exclude_uncommitted(stored)
     assert sorted(row["store"] for row in valid.collect()) == ["PFS1", "PFS3"] and valid.columns == stored.columns
+    assert stores(lake) == {"PFS1", "PFS3"}
 
 
 @pytest.mark.data_loss
@@ -174,6 +175,7 @@ def test_missing_state_table_is_damage_only_if_pinned(tmp_path: Path, spark: Spa
     assert tables.log_checks.damaged_files(name) == [] and opened.arrow(name).num_rows == 0
 
 
+@pytest.mark.exhaustive
 def test_rewrite_keeps_key_ranges_and_order(spark: SparkSession, tmp_path: Path) -> None:
     tables = Tables.create(spark, tmp_path / "lake")
     rows = tables.writer.to_dataframe("replicas", pa.concat_tables(map(replica_row, "DAFCBE")), 1)
@@ -202,13 +204,6 @@ def test_new_lake_has_all_declared_tables(lake: Tables, spark: SparkSession) -> 
 def test_ledger_has_one_row_per_round_number(lake: Tables) -> None:
     rows = [(row["round"], row["kind"]) for row in lake.read("rounds").orderBy("round").collect()]
     assert rows == [(1, "created"), (2, "opened"), (3, "played"), (4, "opened"), (5, "played")]
-
-
-@pytest.mark.data_loss
-def test_rows_of_killed_writer_are_never_read(lake: Tables) -> None:
-    written = {row["store"] for row in lake.reader.read_raw("replicas").collect()}
-    assert written == {"PFS1", "PFS2", "PFS3"}
-    assert stores(lake) == {"PFS1", "PFS3"}
 
 
 @pytest.mark.data_loss
@@ -303,6 +298,7 @@ def test_ledger_rows_are_chained_by_digest(lake: Tables) -> None:
         before = row.digest
 
 
+@pytest.mark.exhaustive
 def test_ledger_commits_record_their_round(lake: Tables, spark: SparkSession) -> None:
     metadata = [row["userMetadata"] for row in spark.sql(f"DESCRIBE HISTORY {lake.name('rounds')}").collect()]
     assert metadata == ["5", "4", "3", "2", "1", None]
