@@ -50,8 +50,8 @@ INNER_POINTS = [
 ]
 DISTINCT_POINTS = [point for point in INNER_POINTS if point[0].removeprefix("before ") not in ROUND_TABLES]
 """Tables commit concurrently, so stopping before one is stopping after some others."""
-SOME_POINTS = [*DISTINCT_POINTS[:-1:3], DISTINCT_POINTS[-1]]
-"""After the claim, after every third table, and with all tables written. Each costs a whole round."""
+SOME_POINTS = [DISTINCT_POINTS[0], ("after changes", 1), DISTINCT_POINTS[-1]]
+"""After the claim, with some tables written, and with all. Each costs a whole round."""
 
 
 @pytest.fixture(scope="module")

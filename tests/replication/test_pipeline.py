@@ -356,7 +356,8 @@ def test_rules_match_their_declarations(spark: SparkSession, run: Run) -> None:
                 continue
             emptied = set(step.inputs_for(empty))
             inputs = {each: results[each].frame(spark) for each in step.inputs}
-            arguments = {each: rows.where("false") if each in emptied else rows for each, rows in inputs.items()}
+            # The optimizer prunes the plan above `limit(0)`. The rule that would do so for a false filter is turned off.
+            arguments = {each: rows.limit(0) if each in emptied else rows for each, rows in inputs.items()}
             actual = step.call(arguments.__getitem__)
             amended = [arguments[each] for each in step.inputs_for([rule.amends])]
             if columns(actual.schema) != columns(expected):

@@ -3,9 +3,14 @@
 import pytest
 
 from pfspark.lake import Lake
-from tests.support.lakes import DAY, SimulatedCrash, assert_state_is_consistent, failed_checks, ledger_rows
+from tests.support.lakes import DAY, SimulatedCrash, assert_state_is_consistent, failed_checks
+from tests.support.shortcuts import without_shortcuts
 
-pytestmark = [pytest.mark.integration, pytest.mark.data_loss, pytest.mark.usefixtures("as_shipped")]
+pytestmark = [pytest.mark.integration, pytest.mark.data_loss]
+
+
+def ledger_kinds(lake):
+    return [row.kind for row in lake._context.tables.snapshot().rounds()]
 
 
 def test_claim_is_left_out_only_if_nothing_was_written_since(copy_one_round_lake, spark):
@@ -17,12 +22,12 @@ def test_claim_is_left_out_only_if_nothing_was_written_since(copy_one_round_lake
 
     def new_kinds(lake, name=None):
         """Run a round that ingests any post, give up the writer role, and return the kinds of the new ledger rows."""
-        before, now = len(ledger_rows(lake)), f"{DAY}00:{next(minutes)}:00Z"
+        before, now = len(ledger_kinds(lake)), f"{DAY}00:{next(minutes)}:00Z"
         if name:
             lake.post("PFS1", "/Sales", b"", name, at=now)
         lake.round(now)
         lake._context.runner.release_writer()
-        return [kind for _, kind, _ in ledger_rows(lake)[before:]]
+        return ledger_kinds(lake)[before:]
 
     with Lake.open(path, spark, hook=hook) as lake, Lake.open(path, spark) as other:
         assert [new_kinds(lake, "a"), new_kinds(lake, "b")] == [["opened", "played"], ["played"]]
@@ -30,11 +35,12 @@ def test_claim_is_left_out_only_if_nothing_was_written_since(copy_one_round_lake
         runner = lake._context.runner
         remembered = runner._left_at
         crashes.append("before rounds")
-        with pytest.raises(SimulatedCrash):
+        with without_shortcuts(), pytest.raises(SimulatedCrash):
             new_kinds(lake, "e")
         crashes.clear()
         runner._left_at = remembered  # as if the process were restored from a snapshot of its virtual machine
-        assert new_kinds(lake) == ["opened", "played"]
+        with without_shortcuts():
+            assert new_kinds(lake) == ["opened", "played"]
         assert lake.sql("SELECT * FROM changes WHERE action = 'post'").count() == 6
         assert sorted(row["name"] for row in lake.items("PFS1").collect()) == [*"abcde", "first"]
         assert_state_is_consistent(lake)

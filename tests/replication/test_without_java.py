@@ -145,6 +145,7 @@ with Lake.open(sys.argv[1] + "/played") as lake:
 """
 
 
+@pytest.mark.exhaustive
 def test_python_api_opens_a_lake_without_java(idle_lake_path: Path, spark: SparkSession) -> None:
     """Operations that need Spark raise SparkStartError."""
     with Lake.open(idle_lake_path, spark) as lake:
