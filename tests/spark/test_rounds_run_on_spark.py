@@ -7,7 +7,6 @@ import pytest
 from pfspark import Lake
 from pfspark.spark.runtime import private_api
 from tests.support.job_history import executed_queries
-from tests.support.lakes import two_stores
 from tests.support.selection import only
 
 pytestmark = pytest.mark.integration
@@ -16,15 +15,15 @@ START = datetime(2026, 1, 5, tzinfo=UTC)
 
 
 @pytest.mark.parametrize("session", only("own", among=["own", "supplied", "without plan reuse"]))
-def test_every_busy_round_joins_and_source_selection_uses_a_window(spark, tmp_path, session):
+def test_every_busy_round_joins_and_source_selection_uses_a_window(spark, copy_busy_lake, session):
     plans, chosen = {}, spark if session == "own" else spark.newSession()
     if session == "without plan reuse":  # as on the dedicated compute of Databricks
         chosen.conf.set(private_api.SETTING, "false")
-    with Lake.create(tmp_path / "lake", spark=chosen) as lake:
+    with Lake.open(copy_busy_lake("lake"), chosen) as lake:
 
-        def run_round(minutes, **outage):
+        def run_round(minutes):
             with executed_queries(spark) as queries:
-                result = lake.round(now=START + timedelta(minutes=minutes), **outage)
+                result = lake.round(now=START + timedelta(minutes=minutes))
             prefix = f"pfspark round {result.round}: "
             steps = [query for query in queries if query.description.startswith(prefix) and query.jobs]
             assert any("Join" in step.plan for step in steps), f"no join in the round at minute {minutes}"
@@ -33,13 +32,6 @@ def test_every_busy_round_joins_and_source_selection_uses_a_window(spark, tmp_pa
         def missing():
             return [record["missing"] for record in lake.lines("state") if record["missing"]]
 
-        two_stores(lake)
-        run_round(0)
-        run_round(5)
-        lake.post("PFS1", "/Sales", b"lost", name="lost", at=START + timedelta(minutes=10))
-        run_round(10)
-        lake.post("PFS1", "/Sales", b"next", name="next", at=START + timedelta(minutes=15))
-        run_round(15, disconnected=["PFS2"])
         run_round(20)
         assert missing() == ["PFS1:2"]
         for minutes in (25, 30, 35):  # request, response, receipt

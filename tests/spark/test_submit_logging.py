@@ -10,7 +10,6 @@ from pyspark import SparkContext
 
 from pfspark.spark.runtime.submit_logging import GATEWAY_VARIABLE, log_only_warnings
 from tests.support.processes import ROOT, environment, spark_submit
-from tests.support.selection import only
 
 JOB = f"""
 import runpy, sys
@@ -30,8 +29,8 @@ appender.console.name = console
 """
 
 
-@pytest.mark.integration
-@pytest.mark.parametrize("choice", only("none", among=["none", "level", "configuration"]))
+@pytest.mark.exhaustive
+@pytest.mark.parametrize("choice", ["none", "level", "configuration"])
 def test_launcher_logs_only_warnings_by_default(tmp_path: Path, choice: str) -> None:
     (job := tmp_path / "job.py").write_text(JOB)
     if choice == "configuration":
