@@ -9,7 +9,7 @@ import itertools
 import re
 from contextlib import contextmanager
 from contextvars import ContextVar
-from functools import partial
+from functools import cache, partial
 
 import pyarrow as pa
 import pytest
@@ -17,7 +17,6 @@ import pytest
 from pfspark.spark.execution.plan_reuse import FAILURES
 from pfspark.spark.execution.prepared import PlanCache
 from pfspark.spark.execution.repeatable_query import QueryFactory, RddQuery
-from pfspark.spark.graph.step import Step
 from tests.support.spark_env import part_of_env
 
 PYTHON_OPERATORS = re.compile("Python|InArrow|InPandas")
@@ -42,31 +41,33 @@ def scheduling_tasks():
 def run_tasks_inline(monkeypatch, spark):
     """Patch the plan cache of a session."""
     prepare, without_shuffles, collect = QueryFactory.prepare, QueryFactory._without_shuffles, PlanCache.collect
-    can_share_job = PlanCache.can_share_job
-    context, package = spark.sparkContext._jsc.sc(), spark._jvm.org.apache.spark
+    can_share_job, run_job = PlanCache.can_share_job, RddQuery.__call__
+    context, jvm, package = spark.sparkContext._jsc.sc(), spark._jvm, spark._jvm.org.apache.spark
     memory_manager = part_of_env(spark, "memoryManager", "memory.MemoryManager")
     metrics_system = part_of_env(spark, "metricsSystem", "metrics.MetricsSystem")
     current = getattr(getattr(package, "TaskContext$"), "MODULE$")
-    no_resources, no_error = spark._jvm.PythonUtils.toScalaMap({}), spark._jvm.scala.Option.empty()
-    as_java, iterables = spark._jvm.scala.jdk.javaapi.CollectionConverters.asJava, spark._jvm.com.google.common.collect.Iterables
-    identity, sort_class = getattr(spark._jvm.scala.Predef, "$conforms")(), package.sql.execution.SortExec._java_lang_class
+    no_resources, no_error = jvm.PythonUtils.toScalaMap({}), jvm.scala.Option.empty()
+    as_java, iterables = jvm.scala.jdk.javaapi.CollectionConverters.asJava, jvm.com.google.common.collect.Iterables
+    identity, sort_class = getattr(jvm.scala.Predef, "$conforms")(), package.sql.execution.SortExec._java_lang_class
 
+    @cache
     def settings_of(factory):
         """Tasks read the session's SQL settings from their properties."""
-        properties = spark._jvm.java.util.Properties()
+        properties = jvm.java.util.Properties()
         properties.putAll(as_java(factory._session.conf().getAll()))
         return properties
-
-    def sorter_setters(plan):
-        """A job's task runs a copy of the plan. Here, each sort would keep its last page, or over 2 MB in an average plan."""
-        sorts = iterables.toArray(iterables.filter(as_java(plan.map(identity)), sort_class), sort_class)
-        return [getattr(sorts[index], "rowSorter_$eq") for index in range(len(sorts))]
 
     def remember_rewritten(factory, plan):
         _REWRITTEN_PLAN.set(without_shuffles(factory, plan))  # the call for the root returns last
         return _REWRITTEN_PLAN.get()
 
-    def run(rdd, partition, settings, schema, setters):
+    def prepare_with_plan(factory, frame):
+        _REWRITTEN_PLAN.set(None)
+        if isinstance(query := prepare(factory, frame), RddQuery):  # any other function plans its query again for each run
+            vars(query)["plan"] = _REWRITTEN_PLAN.get() or query.execution.executedPlan()
+        return query
+
+    def run(rdd, partition, settings, schema, sorter_setters):
         memory = package.memory.TaskMemoryManager(memory_manager, attempt := next(_ATTEMPTS))
         metrics = package.executor.TaskMetrics.empty()
         cpus = None  # Py4J cannot pass a Scala BigDecimal, and only Python operators read it
@@ -80,37 +81,43 @@ def run_tasks_inline(monkeypatch, spark):
             finally:
                 current.unset()
                 memory.cleanUpAllAllocatedMemory()
-        for set_sorter in setters:
+        for set_sorter in sorter_setters:  # each sort would keep its last page, or over 2 MB in an average plan
             set_sorter(None)
         return pa.Table.from_batches((pa.ipc.read_record_batch(batches.apply(n), schema) for n in range(batches.size())), schema)
 
-    def prepare_inline(factory, frame):
-        _REWRITTEN_PLAN.set(None)
-        as_job = prepare(factory, frame)
-        if not (_IS_INLINE.get() and isinstance(as_job, RddQuery)):  # any other function plans its query again for each run
-            return as_job
-        query, rdd, schema = as_job.execution, as_job.rdd, as_job.schema
-        if len(partitions := rdd.partitions()) != 1 or PYTHON_OPERATORS.search(query.executedPlan().toString()):
-            return as_job
-        setters = sorter_setters(_REWRITTEN_PLAN.get() or query.executedPlan())
-        return partial(run, rdd, partitions[0], settings_of(factory), schema, setters)
+    def inline_runner(query):
+        """A plan that has run can no longer be serialized for a job. So run a copy, as an executor does, but keep that."""
+        if len(partitions := query.rdd.partitions()) != 1 or PYTHON_OPERATORS.search(query.plan.toString()):
+            return partial(run_job, query)
+        sorts = iterables.toArray(iterables.filter(as_java(query.plan.map(identity)), sort_class), sort_class)
+        copy = jvm.org.apache.commons.lang3.SerializationUtils.clone(jvm.scala.Tuple2(query.rdd, sorts))
+        copied_sorts = copy._2()
+        setters = [getattr(copied_sorts[index], "rowSorter_$eq") for index in range(len(copied_sorts))]
+        return partial(run, copy._1(), partitions[0], settings_of(query.factory), query.schema, setters)
 
-    def collect_inline(cache, step):
-        """A plan that has run inline can no longer be serialized, so jobs have plans of their own."""
+    def run_query(query):
+        if not _IS_INLINE.get():
+            return run_job(query)
+        if "run_inline" not in vars(query):
+            vars(query)["run_inline"] = inline_runner(query)
+        return query.run_inline()
+
+    def collect_inline(plans, step):
         if not is_enabled or any(map(context.getLocalProperty, JOB_PROPERTIES)):
-            return collect(cache, step)
+            return collect(plans, step)
         token = _IS_INLINE.set(True)
         try:
-            return collect(cache, Step((run, step.key), step.inputs, step.build))
+            return collect(plans, step)
         except FAILURES as error:
             failure = error
         finally:
             _IS_INLINE.reset(token)
-        collect(cache, step)  # raises the error as users see it
+        collect(plans, step)  # raises the error as users see it
         # This is not an `Exception`, so no fallback of the package can catch it.
         raise pytest.fail.Exception("A step failed in the calling thread, but succeeded when it was repeated.") from failure
 
-    monkeypatch.setattr(QueryFactory, "prepare", prepare_inline)
+    monkeypatch.setattr(QueryFactory, "prepare", prepare_with_plan)
     monkeypatch.setattr(QueryFactory, "_without_shuffles", remember_rewritten)
+    monkeypatch.setattr(RddQuery, "__call__", run_query)
     monkeypatch.setattr(PlanCache, "can_share_job", lambda *given: not is_enabled and can_share_job(*given))
     monkeypatch.setattr(PlanCache, "collect", collect_inline)

@@ -45,10 +45,10 @@ def live_bodies(site, table="t"):
     return {each for (each,) in items.select("hash").collect()}
 
 
-def rows_in_batches(site):
+def rows_in_batches(site, table="t"):
     """Return the number of versions in the store's batches that are not deletion marks."""
     stored = bodies(lake_of(site))
-    return sum(len(rows["hash"].drop_null()) for each in live_bodies(site) if (rows := rows_of(stored[each])).num_rows)
+    return sum(len(rows["hash"].drop_null()) for each in live_bodies(site, table) if (rows := rows_of(stored[each])).num_rows)
 
 
 def overdue_tables(site):
@@ -363,19 +363,29 @@ def test_batches_of_a_rolling_log_have_at_most_about_twice_its_rows(hosts, delet
 
 @pytest.mark.integration
 @pytest.mark.data_loss
-def test_rebuild_is_sent_in_full_if_another_site_has_pruned_the_rows_that_it_inherits(hosts):
-    """During an outage, EU sends its rebuild as a difference to rows, one of which US deletes and erases."""
+def test_rows_that_another_site_has_pruned_break_no_rebuild_and_no_unrecorded_pass(hosts, monkeypatch, as_shipped):
+    """US deletes and erases a row of each table, while EU is silent.
+
+    EU has sent its rebuild of `t` as a difference to the rows with the erased one, and must then send it in full. It has sent the
+    erased row of `log` without recording that. The equal rows that both sites then insert must stay distinct.
+    """
     eu, us = hosts
-    start_erasing(eu, us)
+    eu["t"].create(PEOPLE), eu["log"].create(PEOPLE)
+    eu.replicate(keys={"t": "id", "log": False})
+    eu["log"].sql("INSERT INTO $t VALUES (100, 'erased')"), kill_after_sending(eu, monkeypatch), us.replicate()
     eu.rebuild("t", f"{PEOPLE} UNION ALL SELECT 100, 'new'")
-    assert eu.replicate(rounds=False) == {"t": {"rows_sent": 1}}
-    us["t"].sql("DELETE FROM $t WHERE id = 3"), us.replicate()
-    with day(11):
+    assert eu.replicate(tables="t", rounds=False) == {"t": {"rows_sent": 1}}
+    us["t"].sql("DELETE FROM $t WHERE id = 3"), us["log"].sql("DELETE FROM $t WHERE id = 100")
+    for each in hosts:
+        each["log"].sql("INSERT INTO $t VALUES (200, 'equal')")
+    us.replicate()
+    with day(26):
         us.replicate()
-        assert rows_in_batches(us) == 39
+        assert (rows_in_batches(us), rows_in_batches(us, "log")) == (39, 41)
         eu.replicate(), us.replicate()
         us.replicate(tables="t", refill=True)
-        assert us["t"].rows() == eu["t"].rows() and len(us["t"].rows()) == 41
+        assert (tables := eu.contents()) == us.contents() and len(tables["t"]) == 41
+        assert [each for each in tables["log"] if each[0] >= 100] == [(200, "equal")] * 2
 
 
 @pytest.mark.integration
@@ -384,34 +394,17 @@ def test_rebuild_is_sent_in_full_if_another_site_has_pruned_the_rows_that_it_inh
 def test_rejoined_site_does_not_bring_an_erased_row_back(hosts, key):
     """The history of US's table shows that its users have not written the row, so it does not return as a conflict either."""
     eu, us = hosts
-    start_erasing(eu, us, key=key)
+    eu["t"].create(PEOPLE), eu.replicate(keys={"t": key}), us.replicate()
     eu["t"].sql("DELETE FROM $t WHERE id = 3"), eu.replicate()
-    with day(4):
+    with day(12):
         eu.replicate()
         assert rows_in_batches(eu) == 39
-        eu.sites.now += timedelta(days=4)
-        rejoin(us, keeps_tables=True), us.lake.maintain(history=HISTORY)
-        for _ in range(5):
+        eu.sites.now += timedelta(days=12)
+        rejoin(us, keeps_tables=True)
+        for _ in range(4):
             us.replicate(), eu.replicate()
         assert eu["t"].rows() == us["t"].rows() and len(eu["t"].rows()) == 39
         assert eu["t"].conflicts() == [] and rows_in_batches(eu) == 39
-
-
-@pytest.mark.integration
-@pytest.mark.data_loss
-def test_equal_rows_of_two_sites_stay_distinct_after_an_unrecorded_pass_was_pruned(hosts, monkeypatch, as_shipped):
-    eu, us = hosts
-    start_erasing(eu, us, key=False)
-    eu["t"].sql("INSERT INTO $t VALUES (100, 'erased')"), kill_after_sending(eu, monkeypatch), us.replicate()
-    us["t"].sql("DELETE FROM $t WHERE id = 100")
-    for each in hosts:
-        each["t"].sql("INSERT INTO $t VALUES (200, 'equal')")
-    us.replicate()
-    with day(11):
-        us.replicate()
-        assert rows_in_batches(us) == 41
-        eu.replicate(), us.replicate()
-        assert eu["t"].rows() == us["t"].rows() and [each for each in eu["t"].rows() if each[0] >= 100] == [(200, "equal")] * 2
 
 
 @pytest.mark.integration
