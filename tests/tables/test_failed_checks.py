@@ -99,14 +99,15 @@ def test_inherited_policy_refuses_a_table_only_if_it_may_apply(spark, monkeypatc
         return statements
 
     assert len(check()) == len(check(is_exempt=True)) == 1
-    statements = check("other_tag", "overridden", "other_users", "spares_group", "spares_user")
+    statements = check("other_tag", "overridden")
     assert sum("information_schema" in each for each in statements) == 1
     for options in {}, {"is_exempt": True}:
         with pytest.raises(RefusedError, match=r"has the policies mask\. They apply"):
             check("mask", "unreadable", **options)
     hidden = {name: f"{query} LIMIT 0" for name, query in TAGS.items()}
-    for name, tags in ("unreadable", TAGS), ("other_tag", hidden), ("other_tag", {"denied": "SELECT 1"}):
-        with pytest.raises(RefusedError, match=rf"has the policies {name}\. pfspark cannot tell"):
+    undecided = [(each, TAGS) for each in ("unreadable", "other_users", "spares_group", "spares_user")]
+    for name, tags in *undecided, ("other_tag", hidden), ("other_tag", {"denied": "SELECT 1"}):
+        with pytest.raises(RefusedError, match=f"has the policies {name}, which may filter or mask it"):
             check(name, tags=tags)
         check(name, tags=tags, is_exempt=True)
 

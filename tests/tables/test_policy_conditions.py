@@ -17,12 +17,13 @@ def verdict(fields, tags=TAGS):
     return applies({"name": "p", "to principals": "account users", **fields}, is_among, lambda: tags)
 
 
-def test_policy_applies_to_its_principals_except_the_exempt_ones():
+def test_policy_that_spares_the_user_is_not_harmless():
+    """Other readers would see the clear values in the copies. A group's name may also be a part of an exempt one's."""
     cases = [
         ("account users", "", TRUE), ("analysts, `jobs`", "admins", TRUE), ("analysts, Sales, East", "", TRUE),
-        ("`Sales, East`", "", TRUE), ("analysts, admins", "", FALSE), ("account users", "admins, jobs", FALSE),
+        ("`Sales, East`", "", TRUE), ("analysts, admins", "", UNKNOWN), ("account users", "admins, jobs", UNKNOWN),
         ("", "", UNKNOWN), ("[analysts]", "", UNKNOWN), ("analysts, `open", "", UNKNOWN), ("jobs", "[admins]", UNKNOWN),
-        ("[analysts]", "jobs", FALSE),
+        ("[analysts]", "jobs", UNKNOWN), ("account users", "jobs, East", UNKNOWN),
     ]  # fmt: skip
     assert [(to, spared, verdict({"to principals": to, "except principals": spared})) for to, spared, _ in cases] == cases
 
@@ -50,7 +51,7 @@ def test_policy_needs_a_column_for_each_condition():
 
 def test_unreadable_tags_and_unknown_fields_leave_the_answer_open():
     assert verdict({"match columns": "has_tag('card')"}, tags=None) is UNKNOWN and verdict({}, tags=None) is TRUE
-    assert verdict({"unless": "jobs"}) is UNKNOWN and verdict({"unless": "jobs", "to principals": "analysts"}) is FALSE
+    assert verdict({"unless": "jobs"}) is UNKNOWN and verdict({"unless": "jobs", "when condition": "has_tag('a')"}) is FALSE
     assert verdict({"to principals": "analysts", "": "jobs"}) is UNKNOWN
 
 

@@ -60,8 +60,11 @@ class UnfitExpressionError(UnresolvedError):
     """
 
     def __init__(self, message: str, constraint: Constraint, *, is_unsupported: bool = False) -> None:
-        remedy = "To make the column a plain one instead, by replacing this table's rows with the replicated ones"
-        super().__init__(message, lambda commands: f"{remedy}, {commands.repeat('--refill')}")
+        remedy = (
+            "A refill instead makes all its generated columns plain ones, and replaces its rows with the replicated ones. To do "
+            "that, pause its writers, let a call send their edits, and then"
+        )
+        super().__init__(message, lambda commands: f"{remedy} {commands.repeat('--refill')}")
         self.constraint, self.is_unsupported = constraint, is_unsupported
 
 

@@ -44,10 +44,10 @@ def policy_refusal(subject: str, message: str) -> RefusedError | None:
 
 
 def require_no_policies(spark: SparkSession, name: TableName, *, is_exempt: bool = False) -> None:
-    """Raise RefusedError if a Unity Catalog policy may filter or mask the table for the session's user.
+    """Raise RefusedError if a Unity Catalog policy may filter or mask the table.
 
-    What cannot be listed, read or understood counts as applying, unless the user has declared that they are exempt. A table
-    without policies takes one statement.
+    A declaration that the session's user is exempt covers all policies that are not known to apply to that user. A table without
+    policies takes one statement.
     """
     if name.path is not None or name.sql.startswith(_LEGACY_CATALOG) or spark in _WITHOUT_POLICIES or not is_databricks(spark):
         return
@@ -75,19 +75,19 @@ def require_no_policies(spark: SparkSession, name: TableName, *, is_exempt: bool
         raise RefusedError(
             f"Table {name.shown} has the policies {', '.join(applying)}. They apply to the user who runs pfspark, so filtered "
             f"rows and masked values would replicate as edits, also with --policy-exempt. Nothing was changed. Exempt that "
-            "user with an EXCEPT clause. The lake and the copies then hold the clear values."
+            "user with an EXCEPT clause, and add that option. The lake and the copies then hold the clear values."
         )
     if not is_exempt:
         refuse_policies(name, [policy for policy, truth in found if truth is Truth.UNKNOWN])
 
 
 def refuse_policies(name: TableName, policies: list[str]) -> None:
-    """Raise RefusedError if there are any `policies`, of which it is unknown whether they apply."""
+    """Raise RefusedError if there are any `policies`, which may apply to the table for this user or for others."""
     if policies:
         raise UnresolvedError(
-            f"Table {name.shown} has the policies {', '.join(sorted(policies))}. pfspark cannot tell whether they apply to it "
-            "and to the user who runs pfspark. Filtered rows and masked values would replicate as edits. Nothing was changed. "
-            "Grant that user READ METADATA where they are defined. If they do apply, exempt that user with an EXCEPT clause. The "
-            "lake and the copies then hold the clear values. If this refusal remains, add --policy-exempt.",
-            lambda commands: f"To declare that none applies, {commands.retry('--policy-exempt')}",
+            f"Table {name.shown} has the policies {', '.join(sorted(policies))}, which may filter or mask it. The lake and the "
+            "copies would hold the clear values for all their readers. If a policy applies to the user who runs pfspark, "
+            "filtered rows and masked values would replicate as edits. Nothing was changed. If they are for other tables, grant "
+            "that user READ METADATA where they are defined. Otherwise exempt that user from them, and add --policy-exempt.",
+            lambda commands: f"To declare that exemption, {commands.retry('--policy-exempt')}",
         )

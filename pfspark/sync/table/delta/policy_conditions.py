@@ -48,7 +48,10 @@ class Tags(NamedTuple):
 def applies(
     policy: Mapping[str, str], is_among: Callable[[Collection[str]], Truth], read_tags: Callable[[], Tags | None]
 ) -> Truth:
-    """Return whether a policy filters or masks a table for a user.
+    """Return TRUE if a policy filters or masks a table for a user, and FALSE if it does so for nobody.
+
+    A policy that spares only this user is UNKNOWN. The copies would show its other readers what it hides from them, so that takes
+    a declaration.
 
     Args:
         policy: The values of its fields, by their lower-case names.
@@ -57,13 +60,18 @@ def applies(
     """
     if "" in policy:  # a row without a name may continue any field
         return Truth.UNKNOWN
-    targets, exempt = (_principals(policy.get(each, "")) for each in (_TO, _EXCEPT))
-    found = min(is_among(targets) if targets else Truth.UNKNOWN, is_among(exempt).negated if exempt else Truth.TRUE)
-    if found is not Truth.FALSE and (policy.get(_WHEN) or policy.get(_COLUMNS)):
-        found = min(found, _selects(policy, tags) if (tags := read_tags()) else Truth.UNKNOWN)
+    selected = Truth.TRUE
+    if policy.get(_WHEN) or policy.get(_COLUMNS):
+        selected = _selects(policy, tags) if (tags := read_tags()) else Truth.UNKNOWN
+    if selected is not Truth.TRUE:
+        return selected
     # Each clause narrows a policy, so one that is not understood can only keep it from applying.
-    has_other_clause = any(not (name in (_TO, _EXCEPT, _WHEN, _COLUMNS) or _OTHER_FIELDS.fullmatch(name)) for name in policy)
-    return min(found, Truth.UNKNOWN) if has_other_clause or exempt is None else found
+    if any(not (name in (_TO, _EXCEPT, _WHEN, _COLUMNS) or _OTHER_FIELDS.fullmatch(name)) for name in policy):
+        return Truth.UNKNOWN
+    targets, exempt = (_principals(policy.get(each, "")) for each in (_TO, _EXCEPT))
+    if not targets or exempt is None or is_among(targets) is not Truth.TRUE:
+        return Truth.UNKNOWN
+    return Truth.UNKNOWN if exempt and is_among(exempt) is not Truth.FALSE else Truth.TRUE
 
 
 def _principals(text: str) -> list[str] | None:
