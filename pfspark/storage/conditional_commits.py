@@ -17,7 +17,7 @@ from pfspark.spark.runtime.file_systems import HadoopApi
 from pfspark.spark.runtime.quiet_logging import suppress_error_logs
 from pfspark.storage import log_stores
 from pfspark.storage.delta.quoting import identifier, literal
-from pfspark.storage.failures import SPARK_ERRORS, is_process_failure, is_temporary, short_cause
+from pfspark.storage.failures import SPARK_ERRORS, error_text, is_process_failure, is_temporary, short_cause
 from pfspark.storage.log_stores import CONDITIONAL_STORE
 
 if TYPE_CHECKING:
@@ -31,6 +31,8 @@ _SPARK_ENGINE = re.compile(r"Apache-Spark/\S+ Delta-Lake/(\d+)\.(\d+)\.\d+")
 _S3A = "org.apache.hadoop.fs.s3a.S3AFileSystem"
 _CONDITIONAL_S3A = "org.apache.hadoop.fs.s3a.impl.write.WriteObjectFlags"
 """A class that came to S3A together with conditional writes, in Hadoop 3.4.2."""
+_SERVER_FAILURE = re.compile(r"Status Code: 5(?!01)")
+"""A server that lacks conditional writes answers with 501. Any other such error says nothing about them."""
 
 _KNOWN: dict[tuple[str | None, str, str], bool] = {}
 """The results by Spark Connect session, scheme and bucket. The classic sessions of a process share their file systems."""
@@ -67,7 +69,7 @@ def commits_conditionally(spark: SparkSession, directory: str) -> bool:
                 with suppress_error_logs():
                     _KNOWN[key] = _probe(spark, directory) if is_classic(spark) else _infer(spark, url.scheme, url.netloc)
             except SPARK_ERRORS as error:
-                if is_process_failure(error) or is_temporary(error):
+                if is_process_failure(error) or is_temporary(error) or _SERVER_FAILURE.search(error_text(error)):
                     raise
                 logger.info("Assuming that commits to %s are not conditional: %s", directory, short_cause(error))
                 return False  # it is not remembered, because the session may have more permissions in another directory
@@ -83,7 +85,8 @@ def _probe(spark: SparkSession, directory: str) -> bool:
     if not store.hasNativeWriteCapabilities(files, files.makeQualified(path)):
         return False
     try:
-        return api.put_empty_if_absent(files, path) and not api.put_empty_if_absent(files, path)
+        api.put_empty_if_absent(files, path)  # it is refused too if the connector repeats it after a lost response
+        return not api.put_empty_if_absent(files, path)
     finally:
         try:
             api.delete_file(files, path)

@@ -248,6 +248,11 @@ def is_write_conflict(error: BaseException) -> bool:
     return _CONFLICT.search(str(error)) is not None
 
 
+def is_metadata_conflict(error: BaseException | None) -> bool:
+    """Return whether Delta has aborted a write, because another one has changed the table's properties or columns."""
+    return "[DELTA_METADATA_CHANGED" in str(error)
+
+
 def is_blocked_by_catalog(error: BaseException | None) -> bool:
     """Return whether Delta refused a maintenance command because a catalog manages the table."""
     return _CATALOG_MANAGED.search(str(error)) is not None

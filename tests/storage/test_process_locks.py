@@ -11,6 +11,7 @@ from concurrent.futures import ThreadPoolExecutor, wait
 from pathlib import Path
 
 import pytest
+from pyspark.errors import PySparkException
 
 from pfspark import Lake
 from pfspark.config.process import process_namespace
@@ -100,6 +101,46 @@ def test_conditional_writer_makes_claims_only_beside_an_unconditional_one(bucket
         assert [each.name for each in directory.glob("[!.]*")] == ["conditional"]
     (directory / "unconditional").touch()
     assert_waits(tables, claim(directory, "content").unlink)
+
+
+@pytest.mark.integration
+def test_conditional_writers_let_an_aborted_deletion_go_first(bucket, conditional):
+    """Otherwise frequent appends would keep `maintain` from ever erasing a body."""
+    tables, directory = bucket
+    claimed = []
+
+    def delete():
+        claimed.append(len(claims_in(directory)))
+        if len(claimed) < 3:
+            raise PySparkException("[DELTA_CONCURRENT_APPEND] Files were added.")
+
+    tables.commits.retrying("content", delete)
+    assert claimed == [0, 1, 1] and not claims_in(directory)
+    assert_waits(tables, claim(directory, "content").unlink)
+
+
+@pytest.mark.exhaustive
+def test_append_is_repeated_after_another_process_has_changed_a_property(bucket, conditional, spark, tmp_path):
+    tables, _ = bucket
+    started, altered = tmp_path / "started", tmp_path / "altered"
+
+    def wait_for_the_statement(batches):
+        started.touch()
+        while not altered.exists():
+            time.sleep(0.1)
+        yield from batches
+
+    rows = tables.writer.to_dataframe("content", rows_of("content", [{"hash": "late", "size": 1, "body": b"x"}]), None)
+    with ThreadPoolExecutor(1) as pool:
+        append = pool.submit(tables.writer.append, "content", rows.mapInArrow(wait_for_the_statement, rows.schema))
+        try:
+            while not (started.exists() or append.done()):
+                time.sleep(0.1)
+            spark.sql(f"ALTER TABLE {tables.name('content')} SET TBLPROPERTIES (delta.checkpointInterval = 11)")
+        finally:
+            altered.touch()
+        append.result()
+    assert has_body(tables, "late")
 
 
 @pytest.mark.integration

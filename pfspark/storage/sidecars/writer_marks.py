@@ -36,8 +36,9 @@ class WriterMarks:
         self._looked_at, self._has_own, self._has_other = 0.0, False, False
 
     def without_claim(self, table: str) -> AbstractContextManager[None] | None:
-        """Return the context in which to commit to a table without a claim, or None if there is an unconditional writer.
+        """Return the context in which to commit to a table without a claim, or None if it needs one.
 
+        It does beside an unconditional writer, and while another process has claimed the table to keep appends out of its way.
         Spark's errors are raised as they are. The context raises LakeError if the block's commits may have been replaced.
         """
         with self._guard:
@@ -46,7 +47,16 @@ class WriterMarks:
                 self._looked_at, self._has_own = 0.0, True
             if _seconds_since(self._looked_at) > LOOK_INTERVAL_S:
                 self._finds_other()
-            return None if self._has_other else self._verifying(table, self._looked_at)
+            looked_at, has_other = self._looked_at, self._has_other
+        return None if has_other or self._is_claimed(table) else self._verifying(table, looked_at)
+
+    def _is_claimed(self, table: str) -> bool:
+        """A client of Spark Connect could not wait its turn, so it does not look."""
+        if not has_hadoop_access(self._spark):
+            return False
+        api = HadoopApi(self._spark)
+        listed = api.file_system(self._directory).listStatus(api.path(self._directory))
+        return any(name.startswith(f"{table}@") for name in api.names(listed))
 
     @contextmanager
     def _verifying(self, table: str, looked_at: float) -> Iterator[None]:

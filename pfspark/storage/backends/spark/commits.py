@@ -71,13 +71,16 @@ class Commits:
             DamageError: If a file is missing or corrupt.
             LakeError: If the statement fails for another reason.
         """
-        for remaining in reversed(range(MAX_ATTEMPTS)):
-            try:
-                with self.durable(name):
-                    return statement()
-            except SPARK_ERRORS as error:
-                if not remaining or not is_write_conflict(error):
-                    raise as_damage_error(error) or write_error(self._where, name, error) from error
+        with contextlib.ExitStack() as after_conflict:
+            for attempt in range(1, MAX_ATTEMPTS + 1):
+                try:
+                    with self.durable(name):
+                        return statement()
+                except SPARK_ERRORS as error:
+                    if attempt == MAX_ATTEMPTS or not is_write_conflict(error):
+                        raise as_damage_error(error) or write_error(self._where, name, error) from error
+                if attempt == 1:
+                    after_conflict.enter_context(self._process_locks.pausing_appends(name))
         raise AssertionError("the last attempt returns or raises")
 
     @contextlib.contextmanager

@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
 from functools import partial
 from pathlib import Path
+from typing import NamedTuple
 from weakref import WeakValueDictionary
 
 from pfspark.errors import RefusedError
@@ -29,6 +30,17 @@ from pfspark.storage.sidecars.writer_marks import WriterMarks
 
 Lock = Callable[[str], AbstractContextManager[None]]
 """Holds the lock of a table, given its name."""
+
+
+def _no_lock(_table: str) -> AbstractContextManager[None]:
+    return nullcontext()
+
+
+class _Locks(NamedTuple):
+    """The lock that each commit needs, and the further one with which a statement keeps the appends of others waiting."""
+
+    for_commit: Lock = _no_lock
+    against_appends: Lock = _no_lock
 
 
 class _SharedLock:
@@ -66,46 +78,58 @@ class ProcessLocks:
     """The locks of the tables at one location. Nothing is looked up before the first commit."""
 
     def __init__(self, location: Location) -> None:
-        self._location, self._by_directory = location, dict[str, Lock | None]()
+        self._location, self._by_directory = location, dict[str, _Locks]()
         self._is_managed: bool | None = None
 
-    @contextmanager
-    def holding(self, table: str) -> Iterator[None]:
+    def holding(self, table: str) -> AbstractContextManager[None]:
         """Wait for the lock of a table if it needs one, and hold it for the duration of the block.
 
         Raises:
             RefusedError: If the session cannot take the lock, and does not declare that no other driver writes at the same time.
             LakeError: If the storage or the catalog fails, or if the block's commits cannot be confirmed.
         """
+        return self._holding(table, lambda locks: locks.for_commit)
+
+    def pausing_appends(self, table: str) -> AbstractContextManager[None]:
+        """Keep other processes from starting an append during the block, where `holding` does not. It raises the same errors.
+
+        Delta aborts a deletion whenever an append commits first, so frequent appends could keep it from ever succeeding.
+        """
+        return self._holding(table, lambda locks: locks.against_appends)
+
+    @contextmanager
+    def _holding(self, table: str, choose: Callable[[_Locks], Lock]) -> Iterator[None]:
         with ExitStack() as stack:
             try:
-                stack.enter_context(self._lock_of(table))
+                stack.enter_context(choose(self._locks_of(table))(table))
             except SPARK_ERRORS as error:
                 raise write_error(self._location.where, table, error) from error
             yield
 
-    def _lock_of(self, table: str) -> AbstractContextManager[None]:
+    def _locks_of(self, table: str) -> _Locks:
         if self._is_managed is None:
             self._is_managed = is_databricks(self._location.spark)
         if self._is_managed or (directory := self._location.lock_directory(table)) is None:
-            return nullcontext()
+            return _Locks()
         if directory not in self._by_directory:
             self._by_directory[directory] = self._choose(directory)
-        return nullcontext() if (lock := self._by_directory[directory]) is None else lock(table)
+        return self._by_directory[directory]
 
-    def _choose(self, directory: str) -> Lock | None:
+    def _choose(self, directory: str) -> _Locks:
         spark = self._location.spark
         if log_stores.needs_single_driver(spark, directory):
             is_conditional = conditional_commits.commits_conditionally(spark, directory)
             claim = partial(_shared, directory, partial(self._claim, directory, is_conditional))
+            if not is_conditional:
+                return _Locks(claim)
             marks = WriterMarks(spark, f"{directory}/{COMMIT_LOCKS}")
-            return partial(self._claim_if_mixed, marks, claim) if is_conditional else claim
+            return _Locks(partial(self._claim_if_needed, marks, claim), claim if has_hadoop_access(spark) else _no_lock)
         # A client that cannot write the directory reaches it through a Spark Connect server, which is then the only driver.
         if log_stores.scheme_of(spark, directory) == "file" and os.access(path := Path(plain_path(directory)), os.W_OK):
-            return partial(_shared, directory, lambda table: append_lock(path, f"_{table}.lock"))
-        return None
+            return _Locks(partial(_shared, directory, lambda table: append_lock(path, f"_{table}.lock")))
+        return _Locks()
 
-    def _claim_if_mixed(self, marks: WriterMarks, claim: Lock, table: str) -> AbstractContextManager[None]:
+    def _claim_if_needed(self, marks: WriterMarks, claim: Lock, table: str) -> AbstractContextManager[None]:
         with self._tolerating_if_declared():
             return marks.without_claim(table) or claim(table)
         return nullcontext()

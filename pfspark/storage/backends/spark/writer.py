@@ -26,7 +26,7 @@ from pfspark.storage.backends.spark.location import Location
 from pfspark.storage.backends.spark.reader import SparkReader
 from pfspark.storage.backends.spark.settings import TableSettings
 from pfspark.storage.backends.table_rows import conform, has_bodies, with_added_columns
-from pfspark.storage.failures import SPARK_ERRORS, is_write_conflict, write_error
+from pfspark.storage.failures import SPARK_ERRORS, is_metadata_conflict, is_write_conflict, write_error
 from pfspark.storage.rounds.ledger import TXN_APP_ID, USER_TABLES
 
 logger = logging.getLogger(__name__)
@@ -78,7 +78,14 @@ class SparkWriter:
             is_read_back = is_on_driver and name in USER_TABLES and not has_bodies(name)
             known_commits = self._memory.known_commits
             with known_commits.appending(name, conform(name, rows, None)) if is_read_back else contextlib.nullcontext():
-                self.save(name, self.to_dataframe(name, rows, round), "append", options, round)
+                save = partial(self.save, name, self.to_dataframe(name, rows, round), "append", options, round)
+                try:
+                    save()
+                except LakeError as error:
+                    if not is_metadata_conflict(error.__cause__):
+                        raise
+                    logger.info("Appending to %s again, because another process has changed its properties: %s", name, error)
+                    save()
 
     def try_append(self, name: str, rows: pa.Table, round: int | None) -> bool:
         """Append rows that have the table's schema without Spark. Return False if Spark is required."""

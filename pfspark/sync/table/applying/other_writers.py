@@ -88,8 +88,8 @@ def _risk_on_s3(table: TableView, location: str) -> _Risk | None:
 def _unconditional_engines(history: History) -> list[str]:
     """Return the engines of the other writers that are not known to commit conditionally.
 
-    If the sync's own commits have displaced all others, their engine decides: an older one has not checked the others'.
+    If the history no longer shows them, all its engines decide, because an older one of the sync has not checked the others'.
     """
-    commits = [each for each in history.commits if not each.marker] or history.commits
+    commits = [each for each in history.commits if each.shows_other_writer] or history.commits
     engines = {each.engine for each in commits if not conditional_commits.is_conditional_engine(each.engine)}
     return sorted(each or "an unnamed engine" for each in engines)
