@@ -84,18 +84,18 @@ def test_two_writers_in_one_directory_keep_their_bytes(file):
 
 
 @pytest.mark.parametrize("call", ["rename", "unlink"])
-@pytest.mark.parametrize("is_remote", [False, True])
-def test_only_a_local_file_is_open_while_it_loses_its_name(file, monkeypatch, call, is_remote):
+@pytest.mark.parametrize("is_nfs_or_smb", [False, True])
+def test_only_a_local_file_is_open_while_it_loses_its_name(file, monkeypatch, call, is_nfs_or_smb):
     original, was_open = getattr(os, call), []
 
     def observed(*args, **directories):
         was_open.append(str(file) in map(os.path.realpath, Path("/proc/self/fd").iterdir()))
         original(*args, **directories)
 
-    monkeypatch.setattr(mounts.Mounts, "is_remote", lambda *_: is_remote)
+    monkeypatch.setattr(mounts.Mounts, "is_nfs_or_smb", lambda *_: is_nfs_or_smb)
     monkeypatch.setattr(os, call, observed)
     change(file, removes=call == "unlink")
-    assert was_open == [not is_remote]
+    assert was_open == [not is_nfs_or_smb]
 
 
 def test_broken_hard_link_is_logged(file, caplog):
@@ -213,7 +213,7 @@ def test_inodes_that_an_smb_client_invents_are_ignored(file, monkeypatch, option
     monkeypatch.setattr(mounts, "TABLE", file.with_name("mountinfo"))
     mounts.TABLE.write_text(f"36 35 {device} / /srv/my\\040share rw shared:1 - cifs //server/share {options}\n")
     table = mounts.Mounts()
-    assert (table.points, table.is_remote(status)) == ({b"/srv/my share"}, True)
+    assert (table.points, table.is_nfs_or_smb(status)) == ({b"/srv/my share"}, True)
     assert table.stamp(status).split(":")[2] == str(status.st_ino if is_stable else 0)
 
 

@@ -274,5 +274,5 @@ def test_table_with_other_writers_on_nfs_is_refused(pair, monkeypatch, tmp_path)
     (table := tmp_path / "mountinfo").write_text(f"1 1 {os.major(device)}:{os.minor(device)} / /mnt rw - nfs4 host:/ rw\n")
     monkeypatch.setattr(mounts, "TABLE", table)
     b.sql("UPDATE $t SET v = 'b' WHERE id = 3"), b.send()
-    with pytest.raises(RefusedError, match="on NFS or SMB"):
+    with pytest.raises(RefusedError, match="on a file system that other machines may share"):
         a.sync()

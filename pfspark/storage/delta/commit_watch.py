@@ -42,6 +42,7 @@ class CommitWatch:
     Attributes:
         collisions: The names of the commit files that were written twice.
         lost: Those in which this process has replaced a commit that could not be put back.
+        unverified: The names of this process's commits that may have replaced one while the kernel dropped events.
     """
 
     def __init__(self, log: Path, is_own: Callable[[bytes], bool]) -> None:
@@ -52,15 +53,20 @@ class CommitWatch:
         self._arrivals: dict[str, list[BinaryIO]] = {}
         """For each commit that has arrived, the files that may have its first content, the most likely one first."""
         self._opened: list[BinaryIO] = []
+        self._earlier: set[str] = set()
+        self._has_overflowed = False
         self.collisions: set[str] = set()
         self.lost: set[str] = set()
+        self.unverified: set[str] = set()
 
     @contextmanager
     def running(self) -> Iterator[None]:
         """Watch during the block. Raise LakeError if the log cannot be watched or repaired."""
         with ExitStack() as following:
             following.callback(self._finish)
+            following.callback(self._check_overflow)
             with self._reporting_errors():
+                self._earlier = set(os.listdir(self._log))
                 following.enter_context(directory_events.following(self._log, self._handle))
             try:
                 yield
@@ -82,7 +88,9 @@ class CommitWatch:
 
     def _handle(self, event: Event) -> None:
         kind, name = event.kind, event.name
-        if kind is Kind.MOVED_FROM:
+        if kind is Kind.OVERFLOW:
+            self._has_overflowed = True
+        elif kind is Kind.MOVED_FROM:
             self._renamed[event.cookie] = self._staged.pop(name, None)
         elif kind is Kind.DELETED:
             self._staged.pop(name, None)
@@ -120,6 +128,17 @@ class CommitWatch:
                     _put_back(path, content, stat.S_IMODE(os.fstat(file.fileno()).st_mode))
                 return
         self.lost.add(name)
+
+    def _check_overflow(self) -> None:
+        """Find the collisions whose events were dropped. A replaced commit that the watch has never opened leaves no trace."""
+        if not self._has_overflowed:
+            return
+        for name in filter(_COMMIT.fullmatch, set(os.listdir(self._log)) - self._earlier - self.collisions):
+            path, files = self._log / name, self._arrivals.get(name)
+            if files and not files[0].closed and not os.path.samestat(os.fstat(files[0].fileno()), path.stat()):
+                self._settle(name)
+            elif self._is_own(path.read_bytes()):
+                self.unverified.add(name)
 
     def _wait_for_rivals(self) -> None:
         """Wait until no writer can replace a commit that has arrived, because each has renamed or deleted its staged file."""

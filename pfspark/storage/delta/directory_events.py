@@ -25,6 +25,8 @@ class Kind(IntEnum):
     CREATED = 0x100
     """It is that of a new file, or a new hard link."""
     DELETED = 0x200
+    OVERFLOW = 0x4000
+    """The queue was full, and the kernel has dropped events. This one has no name."""
 
 
 class Event(NamedTuple):

@@ -173,7 +173,7 @@ class Disk:
             check()
             if replaced:
                 self._report_links(old, name)
-                self._close_if_remote(old)
+                self._close_on_nfs_or_smb(old)
             os.rename(temporary, name, src_dir_fd=directory, dst_dir_fd=directory)
             after = os.fstat(file)
         return self.mounts.stamp(after) if (before.st_size, before.st_mtime_ns) == (after.st_size, after.st_mtime_ns) else None
@@ -182,7 +182,7 @@ class Disk:
         """Remove a file that is as expected."""
         with self._claimed(directory, name, expected) as (file, check):
             check()
-            self._close_if_remote(file)
+            self._close_on_nfs_or_smb(file)
             os.unlink(name, dir_fd=directory)
 
     def _report_links(self, file: BinaryIO, name: bytes) -> None:
@@ -192,9 +192,9 @@ class Disk:
                 decoded(name), decoded(self.root), status.st_ino,
             )  # fmt: skip
 
-    def _close_if_remote(self, file: BinaryIO) -> None:
-        """An SMB client fails to rename over an open file, and removes it. A local file stays open, which keeps its lease."""
-        if self.mounts.is_remote(os.fstat(file.fileno())):
+    def _close_on_nfs_or_smb(self, file: BinaryIO) -> None:
+        """An SMB client fails to rename over an open file, and removes it. Other files stay open, which keeps their lease."""
+        if self.mounts.is_nfs_or_smb(os.fstat(file.fileno())):
             file.close()
 
     @contextmanager
@@ -209,7 +209,8 @@ class Disk:
         except BlockingIOError:
             raise in_use.InUseError("a client is caching its changes") from None
         with file:
-            check_unused = in_use.claim(directory, name, file.fileno(), is_remote=self.mounts.is_remote(os.fstat(file.fileno())))
+            is_nfs_or_smb = self.mounts.is_nfs_or_smb(os.fstat(file.fileno()))
+            check_unused = in_use.claim(directory, name, file.fileno(), is_nfs_or_smb=is_nfs_or_smb)
 
             def check() -> None:
                 self._require_stamp(directory, name, expected.stamp)

@@ -27,16 +27,16 @@ class InUseError(OSError):
         super().__init__(errno.EBUSY, f"it is in use ({evidence}), so it is left as it is. A later pass tries again")
 
 
-def claim(directory: int, name: bytes, file: int, *, is_remote: bool) -> Callable[[], None]:
+def claim(directory: int, name: bytes, file: int, *, is_nfs_or_smb: bool) -> Callable[[], None]:
     """Raise InUseError if a file is in use, and return a function that checks this again.
 
     Args:
         directory: The descriptor of the file's directory.
         name: The file's name.
         file: A read-only descriptor of the file. Until it is closed, a program that opens the file for writing has to wait.
-        is_remote: Whether the file is on NFS or SMB, whose clients refuse a lease even if nobody has the file open.
+        is_nfs_or_smb: Whether the file is on NFS or SMB, whose clients refuse a lease even if nobody has the file open.
     """
-    has_lease = not is_remote and _take_lease(file)
+    has_lease = not is_nfs_or_smb and _take_lease(file)
 
     def check() -> None:
         for lock_file in _lock_files(name):

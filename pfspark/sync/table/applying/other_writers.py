@@ -65,9 +65,9 @@ def _risk(table: TableView) -> _Risk | None:
         return None
     if log_stores.needs_single_driver(table.spark, location):
         return _risk_on_s3(table, location)
-    # `delta.collisions` guards a local table, but cannot see the commits that other machines make on a network file system.
+    # `delta.collisions` guards a local table, but cannot see the commits that other machines make on a shared file system.
     log = local_files.visible_log(location)
-    return _Risk("on NFS or SMB") if log and Mounts().is_remote(log.stat()) else None
+    return _Risk("on a file system that other machines may share") if log and not Mounts().is_local(log) else None
 
 
 def _risk_on_s3(table: TableView, location: str) -> _Risk | None:

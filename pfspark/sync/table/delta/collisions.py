@@ -29,7 +29,7 @@ def yielding_to_others(table: UserTable, marker: str | None = None) -> Iterator[
 
     Raises:
         TableChangedError: If the two have collided. The other commit stands.
-        LakeError: If that commit is lost, or if the table's log cannot be watched.
+        LakeError: If that commit is or may be lost, or if the table's log cannot be watched.
     """
     if sys.platform != "linux" or (log := local_files.visible_log(table.detail.location)) is None:
         yield
@@ -39,16 +39,29 @@ def yielding_to_others(table: UserTable, marker: str | None = None) -> Iterator[
         with watch.running():
             yield
     except SPARK_ERRORS:
-        if not watch.collisions:  # Delta can fail when it reads its commit back
+        if not (watch.collisions or watch.unverified):  # Delta can fail when it reads its commit back
             raise
     if watch.lost:
         raise LakeError(
             f"Table {table.name.shown} has lost a commit that another process made at the same instant as pfspark, as version "
-            f"{int(min(watch.lost).partition('.')[0])}. Repeat the statement of that process. To see the time of that version, "
-            f"{run_sql(f'DESCRIBE HISTORY {table.name.sql}')}."
+            f"{_first_version(watch.lost)}. Repeat the statement of that process. {_history_hint(table)}"
+        )
+    if watch.unverified:
+        raise LakeError(
+            f"Table {table.name.shown} may have lost a commit that another process made at the same instant as pfspark, as "
+            f"version {_first_version(watch.unverified)}, because its log changed faster than pfspark could watch it. Repeat any "
+            f"statement of that time that its history lacks, and raise fs.inotify.max_queued_events. {_history_hint(table)}"
         )
     if watch.collisions:
         raise TableChangedError
+
+
+def _first_version(commit_files: set[str]) -> int:
+    return int(min(commit_files).partition(".")[0])
+
+
+def _history_hint(table: UserTable) -> str:
+    return f"To see the time of that version, {run_sql(f'DESCRIBE HISTORY {table.name.sql}')}."
 
 
 def _is_of_write(commit: bytes, marker: str) -> bool:
