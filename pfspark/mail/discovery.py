@@ -50,7 +50,7 @@ class Discovery(NamedTuple):
     Attributes:
         sources: The mail files, with one entry for each folder of a PST file.
         folders: Relative folders with unescaped names, parents first. Includes empty folders, but not the root.
-        ignored: Paths of the index and settings files of mail programs.
+        ignored: Paths of the index and settings files of mail programs, and of the hidden entries of a Maildir's `cur` and `new`.
         unreadable: Path and reason for everything else.
     """
 
@@ -109,7 +109,9 @@ def _search(path: str) -> _Search:
     search = _Search()
     try:
         mode = os.lstat(path).st_mode
-        if stat.S_ISDIR(mode):
+        if _is_hidden_in_maildir(path):
+            search.ignored.append(path)
+        elif stat.S_ISDIR(mode):
             search.walk(path)
         elif stat.S_ISREG(mode):
             source = detect(path, is_mailbox=_has_companion(path))
@@ -166,8 +168,14 @@ class _Search:
             self.unreadable.append((path, f"unreadable directory: {error.strerror}"))
             return []
 
+    def _without_hidden(self, entries: list[os.DirEntry[str]]) -> list[os.DirEntry[str]]:
+        hidden = {entry.path for entry in entries if _is_hidden_in_maildir(entry.path)}
+        self.ignored += sorted(hidden)
+        return [entry for entry in entries if entry.path not in hidden]
+
     def _visit(self, directory: _Directory, entries: list[os.DirEntry[str]]) -> list[_Directory]:
         """Classify the files of a directory and return its subdirectories."""
+        entries = self._without_hidden(entries)
         children = {entry.name: entry for entry in entries if entry.is_dir(follow_symlinks=False)}
         files = {entry.name: entry for entry in entries if entry.name not in children}
         if ALIAS_FILE in files and files[ALIAS_FILE].is_file(follow_symlinks=False):
@@ -204,7 +212,7 @@ class _Search:
     def _visit_maildir(self, directory: _Directory, parts: list[os.DirEntry[str]]) -> list[_Directory]:
         self.folders.add(directory.folder)
         nested = []
-        entries = [(part, entry) for part in parts for entry in self._list(part.path)]
+        entries = [(part, entry) for part in parts for entry in self._without_hidden(self._list(part.path))]
         for part, entry in sorted(entries, key=lambda pair: os.fsencode(pair[1].name)):
             if entry.is_dir(follow_symlinks=False):
                 nested.append(_subdirectory(directory, entry))
@@ -307,6 +315,13 @@ def _is_maildir(path: str) -> bool:
     except OSError:  # The walk reports directories that exist but cannot be read.
         return False
     return any(re.match(r"\d+\.(?!(emlx?|msg|mbox)\Z)", name, re.I) for name in names)
+
+
+def _is_hidden_in_maildir(path: str) -> bool:
+    """Return whether a name in `cur` or `new` starts with a dot. rsync and Syncthing give such names to unfinished copies."""
+    directory, name = os.path.split(path)
+    maildir, part = os.path.split(directory)
+    return name.startswith(".") and part in ("cur", "new") and _is_maildir(maildir)
 
 
 def _is_apple_store(bundle: str) -> bool:

@@ -16,7 +16,7 @@ APPLE = "Sales.mbox/01234567-89AB-CDEF-0123-456789ABCDEF/Data/1"
 
 LAYOUTS = {
     "Maildir++": {
-        "cur/1:2,S": (EML, "eml /"), "cur/2:2,ST": (EML, "eml / deleted"), "cur/.3": (EML, "eml /"), "cur/.DS_Store": INDEX,
+        "cur/1:2,S": (EML, "eml /"), "cur/2:2,ST": (EML, "eml / deleted"), "cur/.3": (EML, "ignored"), "cur/.DS_Store": INDEX,
         "tmp/4": (EML, "unreadable"), "dovecot-uidlist": INDEX, ".B&APw-ro.2009/new/5.T": (EML, "eml /Büro/2009"),
         ".R&D-1/cur/6": (gzip.compress(EML), "eml /R&D-1 gzipped"), ".R&D-1/maildirfolder": (b"", "ignored"),
         ".a\\2eb/cur/7": (EML, "eml /a.b"), "cur/8": (b"\x28\xb5\x2f\xfd", "unreadable"),
@@ -58,6 +58,18 @@ def test_every_file_is_classified_once(tmp_path, layout):
         flags = " deleted" * source.deleted + " gzipped" * source.gzipped
         results.append((source.path, f"{source.kind} /{'/'.join(source.folder)}{flags}"))
     assert sorted(results) == sorted((str(tmp_path / name), result) for name, (_, result) in LAYOUTS[layout].items())
+
+
+@pytest.mark.parametrize("part", ["cur", "new"])
+@pytest.mark.parametrize("pattern", ["Maildir", "Maildir/{}", "Maildir/{}/*"])
+def test_unfinished_copies_in_a_maildir_are_no_mail(tmp_path, part, pattern):
+    directory = tmp_path / "Maildir" / part
+    (directory / ".rsync-partial").mkdir(parents=True)
+    for name in "1.host", ".syncthing.2.host.tmp", ".3.host.Xq3v9Z", ".rsync-partial/4.host":
+        (directory / name).write_bytes(EML)
+    found = discover(tmp_path.glob(pattern.format(part)))
+    assert [source.path for source in found.sources] == [str(directory / "1.host")]
+    assert (len(found.ignored), found.unreadable, found.folders) == (3, [], [])
 
 
 def test_links_and_pipes_are_reported(tmp_path):

@@ -260,7 +260,7 @@ def _import_summary(counts: dict[str, int], folders: list[str], ignored: int, *,
     if placeholders := counts.get("placeholders"):
         sentences.append(f"{skipped} {counted(placeholders, 'placeholder message')} of an IMAP server.")
     if ignored:
-        sentences.append(f"{skipped} {counted(ignored, 'client index file')}.")
+        sentences.append(f"{skipped} {counted(ignored, 'index or temporary file')}.")
     if incomplete := counts.get("incomplete"):
         sentences.append(f"Could read only part of {counted(incomplete, 'email')} (listed above).")
     if unreadable := counts["unkept"]:
