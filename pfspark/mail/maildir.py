@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from pathlib import Path
 
 from pfspark.mail.maildir_names import KEYWORDS_FILE, FileNames
-from pfspark.mail.mbox import message_bytes
+from pfspark.mail.mbox import message_blocks
 from pfspark.mail.staging import write_errors, write_private
 from pfspark.mail.writing import Message
 
@@ -22,11 +22,11 @@ def write_maildir(items: Iterable[Message], directory: Path) -> int:
             (directory / part).mkdir(mode=0o700)
     count, names = 0, FileNames()
     for count, message in enumerate(items, 1):
-        content, delivery = message_bytes(message.raw, message.envelope), message.full_delivery()
-        name, dropped = names.name(count, content, delivery)
+        delivery = message.full_delivery()
+        name, dropped = names.name(count, message_blocks(message.raw, message.envelope), delivery)
         path = directory / "cur" / name
         with write_errors(directory):
-            write_private(path, content)
+            write_private(path, message_blocks(message.raw, message.envelope))
             if delivery.received_at:  # IMAP servers report the modification time as the arrival time
                 os.utime(path, (delivery.received_at.timestamp(),) * 2)
         if dropped and message.left_out:

@@ -6,7 +6,7 @@ import hashlib
 import logging
 import os
 import re
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from functools import lru_cache
 from string import ascii_lowercase
 
@@ -90,7 +90,7 @@ class FileNames:
     def __init__(self) -> None:
         self._keywords: dict[bytes, tuple[int, bytes]] = {}
 
-    def name(self, number: int, message: bytes, delivery: Delivery) -> tuple[str, list[str]]:
+    def name(self, number: int, blocks: Iterable[bytes], delivery: Delivery) -> tuple[str, list[str]]:
         """Return a file name, and the keywords for which the folder has no letter left.
 
         Names sort by arrival time and then by `number`. The time is zero if it is unknown.
@@ -98,8 +98,11 @@ class FileNames:
         seconds = max(0, int(delivery.received_at.timestamp())) if delivery.received_at else 0
         keywords = {keyword: self._letter(keyword) for keyword in delivery.keywords if keyword}
         letters = "".join(sorted({*(_FLAG_LETTERS[flag] for flag in delivery.flags), *keywords.values()}))
-        # The hash keeps names unique when several exports are merged.
-        name = f"{seconds:010d}.{number:010d}_{hashlib.sha256(message).hexdigest()[:16]}.pfspark,S={len(message)}:2,{letters}"
+        digest, size = hashlib.sha256(), 0  # the hash keeps names unique when several exports are merged
+        for block in blocks:
+            digest.update(block)
+            size += len(block)
+        name = f"{seconds:010d}.{number:010d}_{digest.hexdigest()[:16]}.pfspark,S={size}:2,{letters}"
         return name, [keyword for keyword, letter in keywords.items() if not letter]
 
     def keywords_file(self) -> bytes:

@@ -6,7 +6,7 @@ import io
 import re
 import time
 from codecs import BOM_UTF8 as BOM
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from datetime import datetime
 
 from pfspark.mail.arrival import export_time
@@ -17,6 +17,7 @@ LINE_BYTES = 1000
 """A longer `From ` line is never a separator."""
 LOOKAHEAD_BYTES = 32 * KIB
 """The number of bytes after a `From ` line that are searched for headers."""
+_QUOTING_BYTES = 4 * KIB
 
 _DATED = (
     rb'(?:"[^"\n]*")?\S*+(?: at \S++)?[ \t]*+(?:[A-Z][a-z]{2} +)?[A-Z][a-z]{2} +\d\d? +\d\d?:\d\d(?::\d\d)?'
@@ -36,8 +37,8 @@ CLOSING = re.compile(rb"(?:\r?\n)?(?:\xef\xbb\xbf)?")
 GAP = re.compile(rb"(?:\r?\n){0,3}(?:\xef\xbb\xbf)?")
 BLANK_LINE = re.compile(rb"\n\r?\n")
 CONTENT_LENGTH = re.compile(rb"\n(?i:content-length):[ \t]*(\d{1,12})[ \t\r]*\n")
-QUOTED = re.compile(rb"^>(>*From )", re.M)
-QUOTABLE = re.compile(rb"^(>*From )", re.M)
+QUOTED = re.compile(rb"^>(?=>*+From )", re.M)
+QUOTABLE = re.compile(rb"^(?=>*+From )", re.M)
 LINE_STARTS = (b"\n", b"\n" + BOM)
 
 
@@ -50,11 +51,33 @@ def looks_like_mbox(head: bytes) -> bool:
 
 def message_bytes(raw: bytes, envelope: bytes | None) -> bytes:
     """Return a stored body as a standalone message, without one level of `>From` quoting if it came from an mbox."""
-    if envelope is None or b">From " not in raw:
+    if not _is_quoted(raw, envelope):
         return raw
-    if b"\nFrom " in raw and CONTENT_LENGTH.search(b"\n" + raw[: header_length(raw)]):
-        return raw  # mboxcl2 never quotes, so the author wrote the `>`
-    return QUOTED.sub(rb"\1", raw)
+    message = io.BytesIO()  # unlike `join`, it does not hold the blocks beside the result
+    message.writelines(message_blocks(raw, envelope))
+    return message.getvalue()
+
+
+def message_blocks(raw: bytes, envelope: bytes | None) -> Iterable[bytes]:
+    """Return `message_bytes` in blocks of whole lines, without a copy of the whole message."""
+    blocks = _blocks(raw)
+    return (QUOTED.sub(b"", block) for block in blocks) if _is_quoted(raw, envelope) else blocks
+
+
+def _is_quoted(raw: bytes, envelope: bytes | None) -> bool:
+    if envelope is None or b">From " not in raw:
+        return False
+    # mboxcl2 never quotes, so the author wrote the `>`.
+    return not (b"\nFrom " in raw and CONTENT_LENGTH.search(b"\n" + raw[: header_length(raw)]))
+
+
+def _blocks(raw: bytes) -> Iterator[bytes]:
+    """Yield a few lines at a time, because a substitution takes about 200 bytes for each match until it ends."""
+    start = 0
+    while start < len(raw):
+        end = raw.find(b"\n", start + _QUOTING_BYTES) + 1 or len(raw)
+        yield raw[start:end]
+        start = end
 
 
 def header_length(message: bytes) -> int:
@@ -77,11 +100,10 @@ def unwrap(entry: bytes) -> tuple[bytes, bytes, bytes]:
     return opening, rest, mark
 
 
-def wrap(
-    envelope: bytes | None, raw: bytes, *, first: bool = True, received_at: datetime | None = None
-) -> tuple[bytes, bytes, bytes]:
-    """Reverse `unwrap`. A message that would not be read back as one entry gets a new envelope and mboxrd quoting.
+def wrap(envelope: bytes | None, raw: bytes, *, first: bool = True, received_at: datetime | None = None) -> Iterator[bytes]:
+    """Reverse `unwrap`, and yield the entry in parts.
 
+    A message that would not be read back as one entry gets a new envelope and mboxrd quoting.
     Only the `first` entry of a file may have a preamble, or a `From ` line that is not a valid separator.
     """
 
@@ -99,13 +121,17 @@ def wrap(
             if not SEPARATOR.match(opening + raw[:LOOKAHEAD_BYTES]):
                 opening = new_opening(b"\r\n" if opening.endswith(b"\r\n") else b"\n")
         entry = opening + raw + closing
-        if CLOSING.fullmatch(closing) and unwrap(entry)[0] == opening and (b"From " not in raw or _is_single(entry)):
-            return opening, raw, closing
-    quoted = QUOTABLE.sub(rb">\1", message_bytes(raw, envelope))
-    return new_opening(b"\n"), quoted if quoted.endswith(b"\n") else quoted + b"\n", b"\n"
+        if CLOSING.fullmatch(closing) and unwrap(entry)[0] == opening and _is_single(entry):
+            yield from (opening, raw, closing)
+            return
+    yield new_opening(b"\n")
+    yield from (QUOTABLE.sub(b">", block) for block in message_blocks(raw, envelope))
+    yield b"\n" if raw.endswith(b"\n") else b"\n\n"
 
 
 def _is_single(entry: bytes) -> bool:
+    if not any(start + b"From " in entry for start in LINE_STARTS):  # splitting copies the entry twice
+        return True
     return next(Splitter(io.BytesIO(entry).read, len(entry)).entries())[0] == len(entry)
 
 

@@ -103,7 +103,7 @@ class Outline(NamedTuple):
 HEAD_END = re.compile(rb"\r\r\n?|^(?:\r?\n|\r|--)", re.M)  # an empty line, or a boundary that comes before one
 CONTENT_TYPE = re.compile(rb"^content-type[ \t]*:[ \t\r\n]*([^\s;]*).*(?:\n[ \t].*)*", re.I | re.M)
 # Byte order marks, white space and envelope lines, possibly quoted, before the first header.
-PREAMBLE = re.compile(rb"(?:\xef\xbb\xbf|\s|>*From (?![ \t]*:)[^\r\n]*)*")
+PREAMBLE = re.compile(rb"(?:\xef\xbb\xbf|\s|>*From (?![ \t]*:)[^\r\n]*)*+")
 EMPTY_LINE = re.compile(rb"\n\r{0,2}\n|\r\r(?!\n)")  # CR CR LF is one line ending that was converted twice
 # A bare CR ends a line only if a header follows it.
 BARE_CR = re.compile(rb"\r(?=[!-9;-~]+[ \t]*:)")

@@ -111,9 +111,8 @@ def parse(batches: Iterable[pa.RecordBatch], batch_bytes: int) -> Iterator[pa.Re
         converted = _describe_converted(raw) if identity and raw is not None else (None, None)
         if raw is not None:
             delivered = _delivery(each, delivered, fields, envelope or raw)
-            message, flagged = canonical(raw, envelope)
-            sha256 = hashlib.sha256(raw).hexdigest()
-            identity = identity or (sha256 if message == raw else hashlib.sha256(message).hexdigest())
+            sha256, canonical_hash, flagged = _hashes(raw, envelope)
+            identity = identity or canonical_hash
         state = identity, each.deleted or deleted or flagged, problem and problem.encode(errors="backslashreplace").decode()
         rows.append((each.no, source, position, raw, envelope, sha256, size, *headers, *state, *delivered.encoded(), *converted))
         buffered_bytes += len(raw or b"")
@@ -121,6 +120,13 @@ def parse(batches: Iterable[pa.RecordBatch], batch_bytes: int) -> Iterator[pa.Re
             yield as_arrow(rows, MAIL_SCHEMA)
             rows, buffered_bytes = [], 0
     yield as_arrow(rows, MAIL_SCHEMA)
+
+
+def _hashes(raw: bytes, envelope: bytes | None) -> tuple[str, str, bool]:
+    """Return the hashes of a message and of its `canonical` form, and its deletion flag. That form is freed before the batch."""
+    message, flagged = canonical(raw, envelope)
+    sha256 = hashlib.sha256(raw).hexdigest()
+    return sha256, sha256 if message == raw else hashlib.sha256(message).hexdigest(), flagged
 
 
 def _delivery(part: Range, stored: Delivery, fields: Mapping[bytes, bytes], start: bytes) -> Delivery:

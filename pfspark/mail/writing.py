@@ -81,9 +81,12 @@ def write_mbox(items: Iterable[Message], target: Path) -> int:
         _new_file(name, dir_fd, target=target) as write,
     ):
         for _, envelope, raw, delivery, _ in items:
-            data = b"".join(mbox.wrap(envelope, raw, first=not count, received_at=delivery.received_at))
-            write(data if last.endswith(mbox.LINE_STARTS) else b"\n" + data)
-            count, last = count + 1, data[-4:] or last
+            if not last.endswith(mbox.LINE_STARTS):
+                write(b"\n")
+            for part in mbox.wrap(envelope, raw, first=not count, received_at=delivery.received_at):
+                write(part)
+                last = (last + part[-4:])[-4:]
+            count += 1
     return count
 
 
@@ -109,7 +112,8 @@ def write_eml(items: Iterable[Message], folder: Path) -> int:
         for message in items:
             name = f"{_unique_name(_file_name(message.name), used)}.eml"
             with _new_file(name, dir_fd, target=folder, modified_at=message.arrival()) as write:
-                write(mbox.message_bytes(message.raw, message.envelope))
+                for block in mbox.message_blocks(message.raw, message.envelope):
+                    write(block)
             count += 1
     return count
 

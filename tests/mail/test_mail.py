@@ -94,7 +94,7 @@ def test_entries_concatenate_to_original_file(file, content, block):
     assert join_entries(entries) == content
     assert [entry.position for entry in entries] == sorted({entry.position for entry in entries})
     for entry in entries:
-        assert content[entry.position :].startswith(mbox.wrap(entry.envelope, entry.raw)[0] + entry.raw)
+        assert content[entry.position :].startswith(next(mbox.wrap(entry.envelope, entry.raw)) + entry.raw)
         assert entry.size == len(entry.raw)
 
 

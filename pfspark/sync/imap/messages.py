@@ -19,8 +19,6 @@ _HEADER_END = re.compile(rb"\n\r?\n")
 _MESSAGE_ID = re.compile(rb"^message-id:\s*(\S+)", re.I | re.M)
 BY_MESSAGE_ID = "id:"
 """Starts a stamp that survives a server's changes to the message."""
-_BARE_CR = re.compile(rb"\r(?!\n)")
-_BARE_LF = re.compile(rb"(?<!\r)\n")
 
 
 class Fetched(NamedTuple):
@@ -76,9 +74,9 @@ def outgoing(message: writing.Message, posted_at: datetime) -> Outgoing:
     """Prepare an item for APPEND. Without another time it arrives when it was posted, so that all servers agree."""
     delivery = message.full_delivery()
     content = message_bytes(message.raw, message.envelope).removeprefix(BOM_UTF8)
-    content = _BARE_LF.sub(b"\r\n", content) if b"\n" in content else content.replace(b"\r", b"\r\n")
     # IMAPClient refuses NUL, and turns a bare CR into a line break. Unlike that, these changes keep the mail's identity.
-    content = _BARE_CR.sub(b"", content).replace(b"\0", b"\x80")
+    content = content.replace(b"\r", b"" if b"\n" in content else b"\n")
+    content = content.replace(b"\n", b"\r\n").replace(b"\0", b"\x80")
     keywords = [to_atom(keyword).decode() for keyword in delivery.keywords if keyword]
     return Outgoing(
         content, [f"\\{flag.title()}" for flag in sorted(delivery.flags)] + keywords, delivery.received_at or posted_at
