@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable
 from dataclasses import dataclass
 from datetime import UTC, datetime
 
@@ -17,15 +16,12 @@ _ORDER_NAMES = {True: "day/month/year", False: "month/day/year"}
 _CENTURY_PIVOT = 70
 
 
-def proven_orders(timestamps: Iterable[str]) -> dict[bool, str]:
-    """Return the first timestamp that can only be day-first (key True) and the first that can only be month-first."""
-    proofs: dict[bool, str] = {}
-    for text in timestamps:
-        if match := _TIMESTAMP.fullmatch(text):
-            first, second, _ = _date_parts(match["date"])
-            if min(first, second) <= 12 < max(first, second) <= 31:
-                proofs.setdefault(first > second, text)
-    return proofs
+def add_proof(proofs: dict[bool, str], text: str) -> None:
+    """Record the first timestamp that can only be day-first (key True) and the first that can only be month-first."""
+    if match := _TIMESTAMP.fullmatch(text):
+        first, second, _ = _date_parts(match["date"])
+        if min(first, second) <= 12 < max(first, second) <= 31:
+            proofs.setdefault(first > second, text)
 
 
 @dataclass

@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 import re
-from bisect import bisect_right
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import replace
-from itertools import accumulate
+from functools import lru_cache
 from typing import Any
 
 from pfspark import cntext
@@ -24,7 +23,7 @@ from pfspark.eventlog.event import (
     event_id_for,
     from_log_path,
 )
-from pfspark.eventlog.records import Line
+from pfspark.eventlog.lines import Lines, split_lines
 from pfspark.model.constants import HIERARCHY, MessageType
 
 
@@ -42,7 +41,7 @@ _LABEL = (
 _ENTRY = rf"(?:\d++\)~FID:|\d++:~{_REF}|\({_REF}\)~{_ROOT})"
 _WORD = rf"(?:~(?!{_LABEL}|{_ENTRY})(?P<value>[^\s,]+))?"
 # The first token is taken even if malformed, so that it causes an error instead of an empty set.
-_PAIRS = rf"(?P<value>(?:[ \t]*+(?!{_LABEL})[^\s,]++(?:,~{_REF})?)?(?:[\s,]*+(?:{_REF}(?:~,~{_REF})?|\{{0\}}))*)"
+_PAIRS = rf"(?P<value>(?:[ \t]*+(?!{_LABEL})[^\s,]++(?:,~{_REF})?)?(?:[\s,]*+(?:{_REF}(?:~,~{_REF})?|\{{0\}}))*+)"
 
 OPENING = _pattern(
     r"An~(?:outgoing|(?P<incoming>incoming))~replication~message~was~(?:issued|processed)\.?"
@@ -75,16 +74,21 @@ def parse_count(text: str) -> int | None:
     return int(text) if text else None
 
 
+@lru_cache(maxsize=4096)
+def shared(text: str) -> str:
+    """Return a recent equal string, so that events share their repeated values. Python 3.12 never frees an interned one."""
+    return text
+
+
 class Description:
     """A scanner that assigns every part of one description to a field or to `unrecognized`."""
 
-    def __init__(self, lines: Sequence[Line], origins: Mapping[str | int, str], dates: DateParser) -> None:
-        self.unrecognized: list[Line] = []
+    def __init__(self, lines: Lines, origins: Mapping[str | int, str], dates: DateParser) -> None:
+        self.unrecognized = Lines()
         self._lines, self._origins, self._dates = lines, origins, dates
-        self._text = "\n".join(text for _, text in lines)
-        self._ends = list(accumulate(len(text) + 1 for _, text in lines))
+        self._text = lines.joined()
         # A name may end in a space, so trailing spaces count as padding only if most lines have them.
-        self._padded = 2 * sum(text.endswith((" ", "\t")) for _, text in lines) > sum(bool(text) for _, text in lines)
+        self._padded = sum(1 if text.endswith((" ", "\t")) else -1 for text in split_lines(self._text) if text) > 0
         self._position = 0
         self._opened = self._incoming = self._flattened = self._lenient = False
         self._values: dict[str, Any] = {}
@@ -95,15 +99,16 @@ class Description:
 
     def parse(self) -> list[Event]:
         """Return one event for each folder that the message is about, or none if it is not a replication event."""
+        start = index = 0
         while self._take(_GAP) and self._position < len(self._text):
-            start = self._position
-            number = self._lines[bisect_right(self._ends, start)][0]
+            start, index = self._position, index + self._text.count("\n", start, self._position)
+            number = self._lines.numbers[index]
             try:
                 recognized = self._field() if self._opened else self._opening()
             except (CnSetError, ValueError) as error:
                 raise EventLogError(f"line {number} of the log: {str(error).splitlines()[0]}") from error
             if not recognized:
-                self.unrecognized.append((number, self._rest()))
+                self.unrecognized.add(number, self._rest())
         return self._events() if self._opened else []
 
     def extract(self, number: int) -> Event:
@@ -150,7 +155,7 @@ class Description:
         return text.rstrip() if self._flattened or self._padded else text
 
     def _set(self, name: str, value: object) -> None:
-        if self._values.setdefault(name, value) != value:
+        if self._values.setdefault(name, shared(value) if isinstance(value, str) else value) != value:
             raise ValueError(f"The event has two values for {name}. Check that the start of the next event is not missing")
 
     def _opening(self) -> bool:
@@ -220,7 +225,7 @@ class Description:
         root, separator, names = self._rest().partition("\\")
         if re.fullmatch(_ROOT, root.rstrip(), re.IGNORECASE):
             root = root.rstrip().upper()
-        return from_log_path(root + separator + names)
+        return shared(from_log_path(root + separator + names))
 
     def _item(self, parts: dict[str, str]) -> None:
         item = ItemEntry(self._id(parts["id"]), self._id(parts["cn"], change_number=True))
@@ -242,12 +247,12 @@ class Description:
             raise ValueError(f"Unknown REPLID {replid:X} in {text!r}. Map it with --replid. Known REPLIDs: {known}")
         if not 1 <= counter <= cntext.MAX_CN:
             raise ValueError(f"Invalid value {text!r}. Use a number from 1 to 2^63-1")
-        return f"{self._origins[replid]}:{counter}"
+        return shared(f"{self._origins[replid]}:{counter}")
 
 
-def _pairs(text: str) -> list[str]:
-    pairs = re.findall(r"[^\s,]+(?:\s*,\s*[^\s,]+)?", text.replace(EMPTY_SET, " "))
-    return ["".join(pair.split()).rstrip(".") for pair in pairs if pair != "."]
+def _pairs(text: str) -> Iterator[str]:
+    pairs = re.finditer(r"[^\s,]+(?:\s*,\s*[^\s,]+)?", text.replace(EMPTY_SET, " "))
+    return ("".join(pair[0].split()).rstrip(".") for pair in pairs if pair[0] != ".")
 
 
 _FIELDS: list[tuple[re.Pattern[str], Callable[[Description, dict[str, str]], None] | None]] = [

@@ -66,7 +66,7 @@ class Level(StrEnum):
     UNKNOWN = "unknown"
 
 
-@dataclass(frozen=True)
+@dataclass(frozen=True, slots=True)
 class FolderEntry:
     """A folder in a hierarchy message: its ID, its parent's ID, the offset of its properties, and its path."""
 
@@ -76,7 +76,7 @@ class FolderEntry:
     path: str = ""
 
 
-@dataclass(frozen=True)
+@dataclass(frozen=True, slots=True)
 class ItemEntry:
     """An item in a content message: its ID, and the change number, name and creation time of the version sent."""
 
@@ -86,7 +86,7 @@ class ItemEntry:
     at: datetime | None = None
 
 
-@dataclass(frozen=True)
+@dataclass(frozen=True, slots=True)
 class DeletionEntry:
     """A deleted folder or item and the change number of the deletion."""
 
@@ -94,7 +94,7 @@ class DeletionEntry:
     cn: str
 
 
-@dataclass(frozen=True)
+@dataclass(frozen=True, slots=True)
 class Event:
     """One event in a store's log. Absent text fields are empty, and absent numbers and times are None.
 

@@ -6,6 +6,7 @@ import re
 from collections.abc import Iterator
 
 from pfspark.eventlog.description import starts_field
+from pfspark.eventlog.lines import clean_blocks, clean_lines
 from pfspark.eventlog.records import Record, field_name
 
 _MESSAGE = re.compile(r"^( *)Message +:", re.IGNORECASE | re.MULTILINE)
@@ -15,19 +16,23 @@ _PROPERTY = re.compile(r"( *)(\w+) +:(.*)")
 _CONSOLE_WIDTHS = (79, 80, 119, 120)
 
 
-def powershell_records(text: str) -> list[Record]:
-    """Return the records of a property list, or an empty list if the text has another format."""
-    message = _MESSAGE.search(text)
-    if not message or not _TYPICAL.search(text) or _OTHER_FORMAT.search(text, 0, message.start()):
-        return []
-    return list(_records(text.split("\n"), message[1]))
+def powershell_records(text: str) -> Iterator[Record]:
+    """Yield the records of a property list, or none if the text has another format."""
+    for block in clean_blocks(text):
+        message = _MESSAGE.search(block)
+        if _OTHER_FORMAT.search(block, 0, message.start() if message else len(block)):
+            return
+        if message:
+            if any(map(_TYPICAL.search, clean_blocks(text))):
+                yield from _records(text, message[1])
+            return
 
 
-def _records(lines: list[str], margin: str) -> Iterator[Record]:
-    longest = max(map(len, lines))
+def _records(text: str, margin: str) -> Iterator[Record]:
+    longest = max(map(len, clean_lines(text)))
     width = next((each for each in _CONSOLE_WIDTHS if each >= longest), longest + 1)
     record, seen, label, previous = Record(1), set[str](), "", ""
-    for number, line in enumerate(lines, 1):
+    for number, line in enumerate(clean_lines(text), 1):
         match = _PROPERTY.match(line)
         if match and match[1] == margin:
             label = match[2].lower()
@@ -39,10 +44,9 @@ def _records(lines: list[str], margin: str) -> Iterator[Record]:
         elif content := line.strip():
             indented = line.startswith(f"{margin} ")
             if label == "message" and indented and (gap := _wrap_gap(previous, content, width)) is not None:
-                start, beginning = record.body.pop()
-                record.body.append((start, beginning + gap + content))
+                record.body.continue_last(gap + content)
             elif label in ("message", "") or not indented:
-                record.body.append((number, content))
+                record.body.add(number, content)
         previous = line
     yield record
 

@@ -5,10 +5,12 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping
 from dataclasses import replace
+from itertools import islice
 
 from pfspark.eventlog.dates import DateParser
 from pfspark.eventlog.description import Description
 from pfspark.eventlog.event import INCOMING_ERROR, ROUTINE_IDS, Event, Level
+from pfspark.eventlog.lines import Lines
 from pfspark.eventlog.records import Record
 
 _KNOWN_IDS = {3044, 3079, 3084, 3085, 3086, INCOMING_ERROR, 3092, 3093, 3094}
@@ -51,7 +53,7 @@ def problem_id(record: Record) -> int | None:
     source, category = record.header.get("source", ""), record.header.get("category", "")
     if source and "msexchangeis" not in source.lower():
         return None
-    usual_id = id_by_wording(" ".join(line for _, line in record.body[:5]).lstrip())
+    usual_id = id_by_wording(" ".join(line for _, line in islice(record.body, 5)).lstrip())
     if not re.fullmatch(r"[0-9]{1,10}", record.event_id):
         return usual_id
     id, level = int(record.event_id), record.header.get("level")
@@ -66,9 +68,9 @@ def problem_id(record: Record) -> int | None:
 
 def read_problem(record: Record, id: int, origins: Mapping[str | int, str]) -> Event:
     """Return an error or warning with its whole description and the fields that can be extracted from it."""
-    lines = [line.strip() for _, line in record.body if line.strip()] or record.data
-    text = "\n".join(lines)
-    english = [(record.line, _GERMAN_LABEL.sub(lambda label: _GERMAN_LABELS[label[0].lower()], line)) for line in lines]
+    lines = Lines((number, line.strip()) for number, line in record.body if line.strip()) or Lines(enumerate(record.data))
+    text = lines.joined()
+    english = Lines((number, _GERMAN_LABEL.sub(lambda label: _GERMAN_LABELS[label[0].lower()], line)) for number, line in lines)
     event = Description(english, origins, DateParser(None)).extract(id)
     # Folder and database names can contain anything, so the code is not searched in them.
     prose = re.sub(r'(?i)IPM_SUBTREE.*|"[^"]*"', "", text)

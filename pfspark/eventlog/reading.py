@@ -3,24 +3,29 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Mapping, Sequence
+from array import array
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from itertools import compress, count
 
 from pfspark import cntext
 from pfspark.errors import EventLogError
 from pfspark.eventlog.csv_format import csv_records
-from pfspark.eventlog.dates import DateParser, proven_orders
+from pfspark.eventlog.dates import DateParser, add_proof
 from pfspark.eventlog.decoding import EXPORT_HINT
-from pfspark.eventlog.description import ITEM_TIME, OPENING, Description, parse_count
+from pfspark.eventlog.description import ITEM_TIME, OPENING, Description, parse_count, shared
 from pfspark.eventlog.event import ROUTINE_IDS, Event
+from pfspark.eventlog.lines import Lines
 from pfspark.eventlog.powershell_format import powershell_records
 from pfspark.eventlog.problems import problem_id, read_problem
-from pfspark.eventlog.records import Line, Record
+from pfspark.eventlog.records import Record
 from pfspark.eventlog.text_format import text_records
 from pfspark.eventlog.xml_format import xml_records
 
 _REPLICATION_IDS = {str(id) for id in ROUTINE_IDS}
 _LISTED_LINES = 5
+_STRUCTURED_FORMATS = (xml_records, csv_records, powershell_records)
+_BLANK = re.compile(r"\ufeff?\s*+")
 
 
 @dataclass
@@ -40,7 +45,7 @@ class ParsedLog:
     unrelated: list[int] = field(default_factory=list)
     unreadable: list[int] = field(default_factory=list)
     undated: list[int] = field(default_factory=list)
-    unrecognized: list[Line] = field(default_factory=list)
+    unrecognized: Lines = field(default_factory=Lines)
     assumptions: list[str] = field(default_factory=list)
 
     def notices(self) -> Iterator[str]:
@@ -53,8 +58,8 @@ class ParsedLog:
         if self.undated:
             yield f"Cannot read the time of {_locate(self.undated, 'event')}. Use numeric dates with a time, or export as XML."
         if self.unrecognized:
-            lines = sorted({number for number, _ in self.unrecognized})
-            yield f"Skipped unrecognized text in {_locate(lines, 'line')}, starting with {self.unrecognized[0][1][:60]!r}."
+            lines, (_, first) = _distinct(self.unrecognized.numbers), next(iter(self.unrecognized))
+            yield f"Skipped unrecognized text in {_locate(lines, 'line')}, starting with {first[:60]!r}."
 
 
 def read(text: str, origins: Mapping[str | int, str]) -> Iterator[Event]:
@@ -84,22 +89,19 @@ def parse(text: str, origins: Mapping[str | int, str], *, day_first: bool | None
     table: dict[str | int, str] = {key if isinstance(key, int) else int(key, 16): label for key, label in origins.items()}
     for label in table.values():
         cntext.split_label(label)
-    has_content = bool(text.removeprefix("\ufeff").strip())
-    # wevtutil pads some values with NUL, and redirecting its output can double the carriage returns.
-    text = re.sub(r"\r\r?\n|\r", "\n", text.removeprefix("\ufeff").replace("\0", ""))
-    text = re.sub(r"\x1b\[[\d;]*m", "", text)  # terminal colors in captured output
-    structured = xml_records(text) or csv_records(text) or powershell_records(text)
-    records = structured or list(text_records(text))
-    header_dates, item_dates = _date_parsers(records, day_first)
+    # The records are split twice instead of being kept, because the last one can decide the date order of the first.
+    structured = next((each for each in _STRUCTURED_FORMATS if next(each(text), None)), None)
+    split = structured or text_records
+    header_dates, item_dates = _date_parsers(split(text), day_first)
     log = ParsedLog()
-    for record in records:
+    for record in split(text):
         try:
             _add(log, record, Description(record.body, table, item_dates), header_dates, table)
         except ValueError as error:
             raise EventLogError(f"line {record.line} of the log: {error}") from error
     if not log.events and log.unreadable:
         raise EventLogError(f"The log has {_unreadable(log.unreadable)}")
-    if has_content and not log.events and not log.unrelated and (log.unrecognized or not structured):
+    if not _BLANK.fullmatch(text) and not log.events and not log.unrelated and (log.unrecognized or not structured):
         raise EventLogError(f"Unknown event log format: found no event records. {EXPORT_HINT}")
     if notice := header_dates.notice or item_dates.notice:
         log.assumptions.append(notice)
@@ -107,7 +109,7 @@ def parse(text: str, origins: Mapping[str | int, str], *, day_first: bool | None
 
 
 def _add(log: ParsedLog, record: Record, description: Description, dates: DateParser, origins: Mapping[str | int, str]) -> None:
-    store = record.header.get("computer", "")
+    store = shared(record.header.get("computer", ""))
     if events := description.parse():
         number, at = parse_count(record.event_id), dates.parse(record.timestamp)
         log.events.extend(replace(event, event=number or event.event, at=at, store=store) for event in events)
@@ -128,7 +130,7 @@ def _add(log: ParsedLog, record: Record, description: Description, dates: DatePa
         (log.unreadable if is_replication else log.unrelated).append(record.line)
     else:
         if record.header:
-            log.unrecognized.append((record.line, " ".join(record.header.values())))
+            log.unrecognized.add(record.line, " ".join(record.header.values()))
         log.unrecognized.extend(description.unrecognized)
 
 
@@ -136,11 +138,17 @@ def _mentions_replication(record: Record) -> bool:
     return any(OPENING.search(line) for _, line in record.body)
 
 
-def _date_parsers(records: Sequence[Record], day_first: bool | None) -> tuple[DateParser, DateParser]:
+def _date_parsers(records: Iterable[Record], day_first: bool | None) -> tuple[DateParser, DateParser]:
     """Return separate parsers for header and item times, which the exporting computer and the server format."""
-    headers = proven_orders(record.timestamp for record in records if record.event_id or _mentions_replication(record))
-    lines = (line for record in filter(_mentions_replication, records) for _, line in record.body)
-    items = proven_orders(match["at"] for line in lines for match in ITEM_TIME.finditer(line))
+    headers: dict[bool, str] = {}
+    items: dict[bool, str] = {}
+    for record in records:
+        is_replication = _mentions_replication(record)
+        if record.event_id or is_replication:
+            add_proof(headers, record.timestamp)
+        if is_replication:
+            for match in (match for _, line in record.body for match in ITEM_TIME.finditer(line)):
+                add_proof(items, match["at"])
     if day_first is None:
         if len(headers) > 1:
             raise EventLogError(
@@ -149,6 +157,14 @@ def _date_parsers(records: Sequence[Record], day_first: bool | None) -> tuple[Da
             )
         day_first = next(iter(headers or items), None)
     return DateParser(day_first), DateParser(next(iter(items), day_first))
+
+
+def _distinct(numbers: Sequence[int]) -> Sequence[int]:
+    """Sort line numbers and drop the repeated ones. A set would take more memory than the lines themselves."""
+    is_present = bytearray(max(numbers) + 1)
+    for number in numbers:
+        is_present[number] = True
+    return array("I", compress(count(), is_present))
 
 
 def _locate(lines: Sequence[int], noun: str) -> str:

@@ -4,11 +4,10 @@ from __future__ import annotations
 
 import re
 from dataclasses import dataclass, field
+from functools import lru_cache
 
 from pfspark.eventlog.event import Level
-
-Line = tuple[int, str]
-"""A line number and the text of that line."""
+from pfspark.eventlog.lines import Lines
 
 _ALIASES = {
     "id": "eventid event id eventcode ereignisid ereigniskennung",
@@ -35,6 +34,7 @@ _NO_CATEGORY = re.compile(r"\(?\d*\)?|None|N/A|Keine", re.IGNORECASE)
 _INVISIBLE = str.maketrans("", "", "\u200e\u200f")
 
 
+@lru_cache(maxsize=256)
 def field_name(label: str) -> str | None:
     """Return the field that a header label or column title stands for, if any."""
     return _FIELDS.get(re.sub(r"[\W_]", "", label).lower())
@@ -46,14 +46,14 @@ class Record:
 
     line: int
     header: dict[str, str] = field(default_factory=dict)
-    body: list[Line] = field(default_factory=list)
+    body: Lines = field(default_factory=Lines)
     data: list[str] = field(default_factory=list)
     """The values that Windows inserts into the description, which an XML export has even if it lacks the description."""
 
     def set(self, name: str, value: str, line: int) -> None:
         """Store a field whose value starts at `line`."""
         if name == "description":
-            self.body.extend(enumerate(value.split("\n"), line))
+            self.body.add(line, value)
             return
         value = " ".join(value.translate(_INVISIBLE).split())
         if name == "data":

@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import re
+from collections import deque
 from collections.abc import Iterator, Sequence
+from itertools import islice
 
 from pfspark.eventlog.description import OPENING
+from pfspark.eventlog.lines import Line, clean_lines
 from pfspark.eventlog.problems import id_by_wording, problem_id
-from pfspark.eventlog.records import Line, Record, field_name
+from pfspark.eventlog.records import Record, field_name
 
 _SEPARATOR = re.compile(r"Event\[\d+\]:?\s*$", re.IGNORECASE)
 _LABELLED = re.compile(r"([^\W\d][\w -]{0,30})[:\t](.*)")
@@ -19,11 +22,11 @@ _HEADER_LINES = 15
 def text_records(text: str) -> Iterator[Record]:
     """Yield the records of a text. A description without a header is also a record."""
     record, first_label, in_body, opened = Record(1), "", False, False
-    lines = list(_content_lines(text))
-    for index, (number, line) in enumerate(lines):
+    for upcoming in _windows(_content_lines(text)):
+        number, line = upcoming[0]
         label, name, value = _header(line)
         # The description of an error is free text, in which a line can look like a header field.
-        if in_body and name and problem_id(record) and not _starts_record(lines[index : index + _HEADER_LINES], first_label):
+        if in_body and name and problem_id(record) and not _starts_record(upcoming, first_label):
             label, name, value = "", None, line
         separator = bool(_SEPARATOR.match(line))
         opening = bool(OPENING.match(value) or ((opened or not record.body) and id_by_wording(value)))
@@ -39,6 +42,15 @@ def text_records(text: str) -> Iterator[Record]:
         # An unknown `Label: value` line does not end the header.
         in_body |= opening or name == "description" or not (separator or _LABELLED.match(line))
     yield record
+
+
+def _windows(lines: Iterator[Line]) -> Iterator[Sequence[Line]]:
+    """Yield each line with as many of the following ones as a header can have."""
+    window = deque(islice(lines, _HEADER_LINES))
+    while window:
+        yield window
+        window.popleft()
+        window.extend(islice(lines, 1))
 
 
 def _starts_record(lines: Sequence[Line], first_label: str) -> bool:
@@ -68,7 +80,7 @@ def _header(line: str) -> tuple[str, str | None, str]:
 def _content_lines(text: str) -> Iterator[Line]:
     """Yield the non-blank lines, without the XML duplicate that Event Viewer appends to a copied event."""
     in_xml = False
-    for number, line in enumerate((each.lstrip().removeprefix("\ufeff") for each in text.split("\n")), 1):
+    for number, line in enumerate((each.lstrip().removeprefix("\ufeff") for each in clean_lines(text)), 1):
         if line.rstrip().lower() in ("event xml:", "ereignis-xml:"):
             in_xml = True
         elif in_xml and not (_FIRST_LABEL.match(line) or OPENING.match(line)):

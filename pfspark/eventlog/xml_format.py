@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import io
 import re
+from collections.abc import Iterator
 from xml.parsers import expat
 
 from pfspark.errors import EventLogError
 from pfspark.eventlog.decoding import EXPORT_HINT
+from pfspark.eventlog.lines import BLOCK_CHARACTERS, Lines, clean_blocks
 from pfspark.eventlog.records import Record
 
 _START = re.compile(r"\s*<(?:[?!]|(?:\w+:)?Events?\b)", re.IGNORECASE)
@@ -19,19 +22,25 @@ _ELEMENTS = {
 _ATTRIBUTES = {("system", "provider", "name"): "source", ("system", "timecreated", "systemtime"): "date"}
 
 
-def xml_records(text: str) -> list[Record]:
-    """Return the records of an XML export, or an empty list if the text has another format."""
-    if not _START.match(text):
-        return []
+def xml_records(text: str) -> Iterator[Record]:
+    """Yield the records of an XML export, or none if the text has another format."""
+    if not _START.match(next((block for block in clean_blocks(text) if not block.isspace()), "")):
+        return
     collector = _Collector()
     try:
         # wevtutil writes no root element. Adding one also makes any DTD a syntax error, so no entity can be declared.
-        collector.parser.Parse(f"<log>{_REMOVED.sub('', text)}</log>", True)
+        collector.parser.Parse("<log>")
+        for block in (_REMOVED.sub("", each) for each in clean_blocks(text)):
+            for start in range(0, len(block), BLOCK_CHARACTERS):  # a whole export can be one line
+                collector.parser.Parse(block[start : start + BLOCK_CHARACTERS])
+                yield from collector.records[:-1]  # the last one may be incomplete
+                del collector.records[:-1]
+        collector.parser.Parse("</log>", True)
     except expat.ExpatError as error:
         cause = "a DOCTYPE is not allowed" if "<!DOCTYPE" in text else expat.ErrorString(error.code)
         raise EventLogError(f"line {error.lineno} of the log: Invalid XML ({cause}). {EXPORT_HINT}") from None
     # An export without events is valid, unlike XML of another kind.
-    return collector.records or ([Record(1)] if "<Events" in text else [])
+    yield from collector.records or ([Record(1)] if "<Events" in text else [])
 
 
 class _Collector:
@@ -44,12 +53,12 @@ class _Collector:
         self.parser.EndElementHandler = self._end
         self.parser.CharacterDataHandler = self._characters
         self._path: list[str] = []
-        self._text: list[str] = []
+        self._text = io.StringIO()
         self._line = 1
 
     def _start(self, tag: str, attributes: dict[str, str]) -> None:
         element = tag.rpartition(":")[2].lower()
-        self._text, self._line = [], self.parser.CurrentLineNumber
+        self._text, self._line = io.StringIO(), self.parser.CurrentLineNumber
         if self._path:
             for attribute, value in attributes.items():
                 if name := _ATTRIBUTES.get((self._path[-1], element, attribute.lower())):
@@ -61,13 +70,13 @@ class _Collector:
 
     def _characters(self, text: str) -> None:
         if self._path:
-            self._text.append(text.replace("\r", ""))
+            self._text.write(text.replace("\r", ""))
         elif text.strip():
             line = self.parser.CurrentLineNumber
-            self.records.append(Record(line, body=[(line, text)]))
+            self.records.append(Record(line, body=Lines([(line, text)])))
 
     def _end(self, tag: str) -> None:
         if self._path:
             element = self._path.pop()
             if self._path and (name := _ELEMENTS.get((self._path[-1], element))):
-                self.records[-1].set(name, "".join(self._text), self._line)
+                self.records[-1].set(name, self._text.getvalue(), self._line)

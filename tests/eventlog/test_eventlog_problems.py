@@ -45,7 +45,7 @@ def test_error_is_read_between_events_in_every_format(name):
     preamble, render = FORMATS[name]
     log = parse(preamble + render(3030, BODY) + render(3089, TEXT) + render(7036, "Error 5.") + render(3030, BODY), ORIGINS)
     first, failure, last = log.events
-    assert (first, last, len(log.unrelated), log.unrecognized) == (EVENT, EVENT, 1, [])
+    assert (first, last, len(log.unrelated), list(log.unrecognized)) == (EVENT, EVENT, 1, [])
     assert replace(failure, description=TEXT) == FAILURE and failure.description.split() == TEXT.split()
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import sys
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping
+from dataclasses import replace
 from datetime import datetime, timedelta
 from itertools import chain, groupby
 from typing import TYPE_CHECKING, Annotated, Any, Literal
@@ -22,6 +23,7 @@ from pfspark.model.units import parse_time, time_before
 
 if TYPE_CHECKING:
     from pfspark.lake import Lake
+    from pfspark.query.json_records import RecordFilter
     from pfspark.query.reporting.event_log import EventLog
 
 EventEntry = tuple[dict[str, Any], str]
@@ -86,10 +88,13 @@ def log_events(
     if read:
         if follow or as_of:
             raise UsageError("Cannot combine --read with --follow or --as-of. Use those options only with a lake.")
-        _print_events(
-            tail(entries_of([_read_server_log(read, replid or [], date_order, encoding)]), start, limit, at=_event_time),
-            json=json,
+        server_log = _read_server_log(read, replid or [], date_order, encoding)
+        # The entry of an event is several times its size, so those that `tail` holds back must still be events.
+        selection = _selection(store, folder)
+        events = (
+            each for each in server_log.events if selection.matches({"store": each.store, "folder": each.folder, "id": each.id})
         )
+        _print_events(entries_of([replace(server_log, events=tail(events, start, limit, at=lambda each: each.at))]), json=json)
         return
     _validate_follow(follow, as_of)
     with options.open_lake(lake) as opened:
@@ -236,10 +241,7 @@ def _event_entries(
     Event texts identify origins by REPLID, so each organization's REPLID table is printed before its events. `printed` tracks the
     tables that were already printed. If it is None, no tables are printed.
     """
-    from pfspark.query.folders.folder_refs import normalize
-    from pfspark.query.json_records import RecordFilter
-
-    selection = RecordFilter(store, None if folder is None else normalize(folder))
+    selection = _selection(store, folder)
     for each in logs:
         table = ", ".join(f"{number:X} {origin}" for origin, number in each.replids.items())
         note = f"REPLIDs{f' of {each.org}' if each.org else ''}: {table}"
@@ -247,6 +249,13 @@ def _event_entries(
             printed.add(note)
             screen.note(note)
         yield from ((record, text) for record, text in each.lines() if selection.matches(record))
+
+
+def _selection(store: str | None, folder: str | None) -> RecordFilter:
+    from pfspark.query.folders.folder_refs import normalize
+    from pfspark.query.json_records import RecordFilter
+
+    return RecordFilter(store, None if folder is None else normalize(folder))
 
 
 def _event_time(entry: EventEntry) -> datetime | None:
@@ -288,6 +297,7 @@ def _read_server_log(file: str, table: Iterable[str], date_order: str | None, en
     if len(raw) > MAX_LOG_BYTES:
         raise UsageError(f"The log {file!r} is larger than {MAX_LOG_BYTES // 2**20} MiB. Export a shorter period.")
     text, notices = decode(raw, encoding)
+    del raw  # makes room for the events
     origins: dict[str | int, str] = {number: origin for origin, number in replids.items()}
     parsed = parse(text, origins, day_first=None if date_order is None else date_order == "dmy")
     for notice in (*notices, *parsed.notices()):
