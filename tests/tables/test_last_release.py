@@ -23,7 +23,7 @@ excluded `salaries` and `forked`. All calls of US named their tables, which neve
 """
 
 import json
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from datetime import UTC, datetime
 
 import pytest
@@ -37,6 +37,7 @@ from tests.support.lake_contents import in_any_file
 from tests.support.releases import check_out, earlier_host, find_python, virtual_environment
 from tests.support.schemas import Schema
 from tests.support.table_sync import checksums, forget_logs
+from tests.tables.test_refused_constraints import as_delta_4_4
 from tests.tables.test_upgrade import SIX_OLD, decide
 
 pytestmark = pytest.mark.data_loss
@@ -91,8 +92,10 @@ AFTER_VERDICT = {
 @contextmanager
 def upgraded_hosts(spark, root):
     unpack(root, ARCHIVE)
-    with golden_schema(spark, root, "eu") as eu, golden_schema(spark, root, "us") as us:
-        yield eu, us
+    with ExitStack() as stack:
+        with as_delta_4_4(spark):  # the catalogs had the tables before the upgrade, and Delta 4.5 would not register `coded`
+            hosts = [stack.enter_context(golden_schema(spark, root, each)) for each in HOSTS]
+        yield hosts
 
 
 def assert_rows(site, **expected):

@@ -19,7 +19,10 @@ def fingerprints(spark, *sources):
 @pytest.mark.integration
 @pytest.mark.data_loss
 def test_large_tables_are_verified_after_each_event_of_their_life(hosts, spark, pytestconfig):
-    """A verification costs more than most events. It reads all that they have stored, so CI verifies only some results."""
+    """A verification costs more than most events, and reads all that they have stored. CI therefore verifies once.
+
+    It ends before the reseed and the refill, which copy all rows again as the first copy has. Small tables guard their rules.
+    """
     eu, us = hosts
     assert ROWS > limits.MAX_ROWS
 
@@ -78,6 +81,8 @@ def test_large_tables_are_verified_after_each_event_of_their_life(hosts, spark, 
     edit(us, f"DELETE FROM $t WHERE id >= {ROWS - BULK_ROWS}")
     call(us, max_delete=BULK_ROWS), call(eu, max_delete=BULK_ROWS)
     check(eu, *(f"{each} WHERE id < {ROWS - BULK_ROWS}" for each in (rows, both)), verifies=True)
+    if not pytestconfig.option.exhaustive:
+        return
 
     # A rebuild with other columns. Both sites have written, so it needs a reseed.
     rows = f"SELECT id, 'built' AS w FROM {IDS}"

@@ -1,5 +1,7 @@
 """Holds, verdicts, rebuilds and definitions, as stories that share their calls. `tests.support.shared_calls` has the steps."""
 
+from datetime import date
+
 import pytest
 
 from tests.support.schemas import schemas
@@ -44,7 +46,7 @@ def deletions_held_at_us(properties):
 
 def rejected_overwrite_of_unsent_edits(properties, statement):
     return [
-        eu.creates(numbered(0, 10), properties), eu.calls(),
+        *copied(numbered(0, 10), properties),
         eu.runs("INSERT INTO $t VALUES (10, 'new')", "UPDATE $t SET v = 'new' WHERE id = 0", "DELETE FROM $t WHERE id = 9"),
         eu.runs(f"{statement} SELECT 0 AS id, 'bad' AS v"), eu.calls(),
         eu.decides("reject"), eu.calls(), us.calls(),
@@ -216,7 +218,7 @@ DEFINITIONS = {
         us.reports(None), us.sees(lambda table: not has_part(table, "generationExpression")),
         eu.does(insert, 3, NIGHT), eu.calls(), us.calls(),
         eu.counts(rows_sent=1), us.counts(rows_written=1),
-        us.sees(lambda table: table.values("string(day)") == dict.fromkeys([1, 2, 3], "2026-01-05")),
+        us.sees(lambda table: table.values("day") == dict.fromkeys([1, 2, 3], date(2026, 1, 5))),
     ],
 }
 
