@@ -45,7 +45,7 @@ def test_table_is_refused_if_it_has_policies_or_these_cannot_be_listed(spark, mo
     masked = f"{grant}, ('hide', 'COLUMN_MASK')"
     session = answering(spark, monkeypatch, grant, masked, *["TABLE denied"] * 2, failing("503"), grant)
     policies.require_no_policies(session, NAME)
-    with pytest.raises(RefusedError, match="has the policies hide\\."):
+    with pytest.raises(RefusedError, match="has the policies hide, which"):
         policies.require_no_policies(session, NAME)
     for _ in range(2):
         with pytest.raises(RefusedError, match=r"cannot be listed.*Grant READ METADATA"):

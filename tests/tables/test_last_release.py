@@ -62,6 +62,8 @@ with Sites(open_session(), json.loads(sys.argv[1]), datetime.now(UTC)) as sites:
             site[table].sql(statement)
         print(json.dumps([site.replicate(), site.problems]), flush=True)
 """
+NO_ERASURE = {"erase_within": False}
+"""The archive is over a year old, so the erasure of most of its tables would be overdue."""
 ARRIVED = {
     "forked": SIX_OLD | {0: "first", 1: "second"},
     "conflicting": SIX_OLD | {0: "eu", 1: "us"},
@@ -120,7 +122,8 @@ def test_holds_stay_changes_arrive_once_and_local_values_stay(spark, tmp_path):
     """Neither call names a table or has a `max_delete`, so both depend on the stored limits."""
     with upgraded_hosts(spark, tmp_path) as (eu, us):
         before = lists(eu), lists(us)
-        assert us.replicate(exclude=all_but("listed", "unconfirmed", "former")) == {"listed": {"rows_sent": 1, "rows_written": 1}}
+        counts = us.replicate(exclude=all_but("listed", "unconfirmed", "former"), **NO_ERASURE)
+        assert counts == {"listed": {"rows_sent": 1, "rows_written": 1}}
         assert eu.replicate(exclude=all_but("listed", "forked", "deleted")).keys() == {"listed", "forked"}
         assert (eu.problems.keys(), us.problems.keys()) == ({"deleted"}, {"former"}) and (lists(eu), lists(us)) == before
         assert_rows(eu, listed=ARRIVED["listed"], forked=ARRIVED["forked"])
@@ -135,7 +138,7 @@ def test_every_hold_stays_until_a_verdict_settles_it(spark, tmp_path, verdict):
     with upgraded_hosts(spark, tmp_path) as (eu, us):
         assert 4 in formats(eu, "forked") and formats(eu, "listed") == {5}
         at_eu, at_us = lists(eu), lists(us)
-        assert eu.replicate().keys() == {"forked", "approved"}
+        assert eu.replicate(**NO_ERASURE).keys() == {"forked", "approved"}
         assert us.replicate() == {
             "listed": {"rows_sent": 1, "rows_written": 1},
             "one_way": {"rows_written": 1},
