@@ -113,6 +113,18 @@ def test_recovering_pass_sends_a_return_to_an_old_value_and_repeats_a_lost_delet
     }  # fmt: skip
 
 
+@pytest.mark.integration
+@pytest.mark.data_loss
+def test_pass_that_only_receives_overwrites_no_unsent_edit(spark):
+    old, new = version("A", 1, 0, 10), version("A", 2, 1, 20)
+    rows = {"untouched": 10, "updated": 30, "inserted": 30}
+    records = [{"key": key, "hash": 10, "winner": old} for key in ("untouched", "updated")]
+    decided = decisions(spark, replace(RECEIVING, is_full=True), rows, [{"key": key, **new} for key in rows], records)
+    assert {key: row["action"] for key, row in decided.items()} == {
+        "untouched": "write", "updated": "blocked", "inserted": "blocked",
+    }  # fmt: skip
+
+
 def test_change_set_waits_for_its_batches_and_for_earlier_ones(spark):
     """Each entry is a writer, the numbers that a change set covers, the batches that the store has of its two, and the result."""
     expected = {

@@ -56,16 +56,24 @@ def test_write_checks_only_matching_rows_with_all_optimizer_rules(spark, tmp_pat
         table_writes.merge(table, replace(writes, rows=writes.rows.where("c0 = 1")))
 
 
+def test_row_that_is_inserted_during_a_pass_is_neither_overwritten_nor_skipped(pair):
+    a, b = pair
+    a.sql("INSERT INTO $t VALUES (10, 'a')"), a.send()
+    b.sync(progress=at_write(lambda: b.sql("INSERT INTO $t VALUES (10, 'b')")))
+    assert b.values() == OLD | {10: "b"} and b.conflicts() == [(10, "a", "A", False)]
+    a.sql("UPDATE $t SET v = 'a' WHERE id = 1"), a.send()
+    b.sync(progress=at_write(lambda: b.sql("INSERT INTO $t VALUES (11, 'b')")))
+    b.send(), a.sync()
+    assert a.values() == b.values() == OLD | {1: "a", 10: "b", 11: "b"}
+
+
 @pytest.mark.exhaustive
-@pytest.mark.parametrize("statement", ["DELETE FROM $t WHERE id = 1", "INSERT INTO $t VALUES (10, 'b')"])
-def test_concurrent_deletion_or_insertion_becomes_a_conflict(pair, statement):
+def test_concurrent_deletion_becomes_a_conflict(pair):
     a, b = pair
     a.sql("UPDATE $t SET v = 'a' WHERE id = 1", "INSERT INTO $t VALUES (10, 'a')")
     a.send()
-    b.sync(progress=at_write(lambda: b.sql(statement)))
-    is_deletion = statement.startswith("DELETE")
-    assert b.values() == OLD | {1: "a", 10: "a" if is_deletion else "b"}
-    assert b.conflicts() == [(1, None, "B", True) if is_deletion else (10, "a", "A", False)]
+    b.sync(progress=at_write(lambda: b.sql("DELETE FROM $t WHERE id = 1")))
+    assert b.values() == OLD | {1: "a", 10: "a"} and b.conflicts() == [(1, None, "B", True)]
 
 
 @pytest.mark.exhaustive

@@ -142,6 +142,8 @@ def test_lost_records_lose_double_and_resurrect_no_row(logs):
     b.send()
     a.lake._context.tables.writer.delete(TABLE_RECORDS, "true")  # this time, the table's history has a write of the sync
     assert a.sync() == {"pulled": 1, "pushed": 1, "known": 8} and values(a) == "aaaaaacczz"
+    a.sync(reset=True)  # that gives up the records too
+    assert values(a) == "aaaaaacczz"
 
 
 @pytest.mark.exhaustive
