@@ -232,13 +232,17 @@ def test_quiet_schema_is_erased_by_default_without_a_false_alarm(hosts):
 
 @pytest.mark.integration
 @pytest.mark.data_loss
-def test_single_table_is_erased_by_default(copies):
+@pytest.mark.parametrize("key", only(False, among=["id", False]))
+def test_single_table_is_erased_by_default(copies, low_thresholds, key):
+    """The rewritten first copy has stood in for the records. Without them, the rows would be sent again."""
     a, _, _ = copies
-    a.sql("UPDATE $t SET v = 'erase me' WHERE id = 3"), a.send(key="id"), a.sql("DELETE FROM $t WHERE id = 3"), a.send()
+    low_thresholds(MAX_CHANGE_SETS=32, MIN_SUPERSEDED=100)  # so that only the sweep rewrites anything
+    a.sql("UPDATE $t SET v = 'erase me' WHERE id = 3"), a.send(key=key), a.sql("DELETE FROM $t WHERE id = 3"), a.send()
     with day(12):
         assert a.send() == {"known": 9}
     with day(13):
         a.lake.maintain()
+        assert a.sync(full=True) == {"known": 9}
     assert in_bodies(a.path.with_name("lake"), {"erase me", "old"}) == {"old"}
 
 
