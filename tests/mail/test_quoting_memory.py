@@ -1,6 +1,8 @@
 """A mail of `>From ` lines takes no more memory than a plain one."""
 
 from datetime import UTC, datetime
+from pathlib import Path
+from tempfile import mkdtemp
 
 import pytest
 
@@ -24,12 +26,17 @@ def parse(_message, directory):
     assert [batch.num_rows for batch in rows.parse([rows.as_arrow(ranges, rows.RANGE_SCHEMA)], 2 * SIZE)] == [1]
 
 
+def empty_in(directory):
+    """Each measurement repeats the export, which needs a new target."""
+    return Path(mkdtemp(dir=directory))
+
+
 OPERATIONS = {
     "import": parse,
-    "mbox": lambda message, directory: write_mbox([message], directory / "out"),
-    "eml to mbox": lambda message, directory: write_mbox([message._replace(envelope=None)], directory / "out"),
-    "eml": lambda message, directory: write_eml([message], directory),
-    "maildir": lambda message, directory: write_maildir([message], directory),
+    "mbox": lambda message, directory: write_mbox([message], empty_in(directory) / "out"),
+    "eml to mbox": lambda message, directory: write_mbox([message._replace(envelope=None)], empty_in(directory) / "out"),
+    "eml": lambda message, directory: write_eml([message], empty_in(directory)),
+    "maildir": lambda message, directory: write_maildir([message], empty_in(directory)),
 }
 
 

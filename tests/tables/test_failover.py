@@ -7,7 +7,7 @@ import pytest
 from tests.support.lakes import assert_state_is_consistent, failed_checks
 from tests.support.schemas import Schema, schemas
 
-pytestmark = pytest.mark.data_loss
+pytestmark = [pytest.mark.integration, pytest.mark.data_loss]
 
 ROW = "SELECT 1 AS id, 'old' AS v"
 OLD, NEW = {"t": [(1, "old")]}, {"t": [(1, "new")]}
