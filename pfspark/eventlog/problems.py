@@ -68,10 +68,8 @@ def problem_id(record: Record) -> int | None:
 
 def read_problem(record: Record, id: int, origins: Mapping[str | int, str]) -> Event:
     """Return an error or warning with its whole description and the fields that can be extracted from it."""
-    lines = Lines((number, line.strip()) for number, line in record.body if line.strip()) or Lines(enumerate(record.data))
-    text = lines.joined()
-    english = Lines((number, _GERMAN_LABEL.sub(lambda label: _GERMAN_LABELS[label[0].lower()], line)) for number, line in lines)
-    event = Description(english, origins, DateParser(None)).extract(id)
+    event = Description(_with_english_labels(_description(record)), origins, DateParser(None)).extract(id)
+    text = _description(record).joined()
     # Folder and database names can contain anything, so the code is not searched in them.
     prose = re.sub(r'(?i)IPM_SUBTREE.*|"[^"]*"', "", text)
     code, database = _CODE.search(prose) or _BARE_CODE.search(prose), _DATABASE.search(text)
@@ -83,3 +81,12 @@ def read_problem(record: Record, id: int, origins: Mapping[str | int, str]) -> E
         database=event.database or (database[1].replace("\n", " ") if database else ""),
         description=text,
     )
+
+
+def _description(record: Record) -> Lines:
+    """Return a new copy of the description at each call, so that a long one is not held in several forms at once."""
+    return Lines((number, line.strip()) for number, line in record.body if line.strip()) or Lines(enumerate(record.data))
+
+
+def _with_english_labels(lines: Lines) -> Lines:
+    return Lines((number, _GERMAN_LABEL.sub(lambda label: _GERMAN_LABELS[label[0].lower()], line)) for number, line in lines)
