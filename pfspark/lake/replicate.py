@@ -8,6 +8,7 @@ from collections.abc import Callable, Mapping
 from datetime import timedelta
 from typing import Any, Literal
 
+from pfspark.config.table_patterns import normalized, require_single_pattern
 from pfspark.errors import UsageError
 from pfspark.lake.context import LakeContext
 from pfspark.lake.wrappers.type_checks import ListOf
@@ -52,22 +53,25 @@ class Replicate:
     ) -> dict[str, Any]:
         """Keep the Delta tables of a schema equal to those of the other sites: receive, make a pass over each table, and send.
 
-        Call it on a schedule at each site. A call that omits `tables`, `exclude`, `folder`, `direction`, `delete` or `max_delete`
-        does no more than this site's earlier calls did. No option lets it do more than the organization's file declares.
+        Call it on a schedule at each site. The `exclude`, `direction` and `delete` of a call hold until another
+        call changes them. If a call omits one and therefore keeps changes back, their tables have a problem. No option lets it do
+        more than the organization's file declares.
         See `pfspark docs replicate` and `pfspark docs sharing`.
 
         Args:
             schema: A schema of a catalog, or a directory whose subdirectories are Delta tables.
             keys: The key column or columns of tables that are new to their folders, or False for none. Without an entry, the
                 table property `pfspark.key` applies, and then the catalog's primary key. Otherwise the table has no key.
-            exclude: Patterns for the tables to leave out, such as `tmp_*`. One that has never replicated here stays local.
-            tables: Patterns that limit the call to some tables. An exact name starts a table that an earlier call has excluded.
+            exclude: Patterns for the tables to leave out, such as `tmp_*`. After an exclusion by an exact name, new tables
+                wait until they are named.
+            tables: Patterns that limit the call to some tables. An exact name starts a table that waits or was excluded, and
+                the pattern of an exclusion lifts that.
             store: Store at which the edits are made. Optional if the lake has only one.
             folder: Path of the folder that has a subfolder for each table. Defaults to that of the earlier calls, or else to
                 `/` and the last part of the schema's name. It is created if necessary.
             direction: `"send"` only sends this site's changes, `"receive"` only writes those of the others, and `"both"` does
-                both. `"pull"` and `"push"` are other names for the first two. Defaults to both, unless all earlier calls had one.
-            delete: Whether deletions are replicated. Defaults to True, unless all earlier calls had False.
+                both. `"pull"` and `"push"` are other names for the first two. Defaults to the latest one, or else both.
+            delete: Whether deletions are replicated. Defaults to the latest value, or else True.
             max_delete: Hold the deletions of a table that has more than this many, if they are also over half of its rows.
                 Defaults to 100, unless all earlier calls had less.
             verify: Instead of replicating, compare every row with the folder's versions. This repairs nothing.
@@ -113,6 +117,8 @@ class Replicate:
         )  # fmt: skip
         if options.is_repair and not patterns(tables):
             raise UsageError("--reset, --reseed and --refill replace rows. Name the tables with --table.")
+        for each in (*patterns(tables), *options.exclude):
+            require_single_pattern(each)
         limit = erase_within if erase_within is None or erase_within is False else parse_wait(erase_within)
         named = {name.lower(): columns for name, key in (keys or {}).items() if (columns := key_names(key)) is not None}
         resolved = resolve_schema(self._context.tables, schema)
@@ -124,8 +130,8 @@ class Replicate:
             of_schema=(*optional(table=patterns(tables), exclude=options.exclude), *key_options(named)),
         )  # fmt: skip
         choices = Choices(
-            tables=tuple(each.lower() for each in patterns(tables)),
-            exclude=frozenset(form for each in options.exclude for form in (each.lower(), resolved.unqualified(each))),
+            tables=tuple(map(normalized, patterns(tables))),
+            exclude=frozenset(normalized(form) for each in options.exclude for form in (each, resolved.unqualified(each))),
             keys=named,
             direction=direction and options.direction,
             delete=delete,

@@ -182,11 +182,13 @@ def did_you_mean(value: object, known: Iterable[object]) -> str:
 
     >>> did_you_mean("relay", ["relay_status", "interval"])
     " Did you mean 'relay_status'?"
+    >>> did_you_mean("EU", ["eu", "us"])
+    " Did you mean 'eu'?"
     """
-    matcher = difflib.SequenceMatcher(b=str(value)[:MAX_REPR_LENGTH])
+    matcher = difflib.SequenceMatcher(b=str(value)[:MAX_REPR_LENGTH].lower())
     best, best_ratio = "", -1.0
     for each in map(str, known):
-        matcher.set_seq1(each)
+        matcher.set_seq1(each.lower())
         if matcher.real_quick_ratio() >= best_ratio and matcher.quick_ratio() >= best_ratio:  # cheap bounds skip most comparisons
             best_ratio, best = max((best_ratio, best), (matcher.ratio(), each))
     return f" Did you mean {best!r}?" if best else ""

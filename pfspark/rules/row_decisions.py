@@ -72,6 +72,7 @@ class Edit(StrEnum):
 
     SENT = "sent"
     WITHHELD = "withheld"
+    """It waits. Its `waits_for` ends with `withheld HASH MICROS`, so that it keeps its time while the row stays as it is."""
     INVALID = "invalid"
     OVERSIZED = "oversized"
     """No batch can hold the row. Its `waits_for` ends with `oversized HASH SIZE`, so that it is measured only once."""
@@ -347,11 +348,20 @@ def _with_edits(rows: DataFrame, mode: Mode) -> DataFrame:
     others = or_null(F.filter("had_seen", lambda each: each["origin"] != F.col("writer")))
     sent = F.struct(
         F.greatest(F.coalesce("commit_cn", "number"), F.col("floor") + 1).alias("cn"),
-        F.coalesce("commit_at", "latest_at").alias("made_at"),
+        F.col("edited_at").alias("made_at"),
         F.when(yields, F.least(winner["rank"], F.lit(row_versions.SETTLING_RANK)) - 1).otherwise(0).alias("rank"),
         F.when(F.col("had_seen").isNotNull(), others).alias("predecessors"),
     )
-    return rows.withColumns({"edit": edit, "yields": yields, "size": size}).withColumn("sent", F.when(_is_sent(), sent))
+    is_unchanged = F.col("waits_for").contains(F.concat(_withheld_row(), F.lit(" ")))
+    recorded_at = F.when(is_unchanged, F.timestamp_micros(F.substring_index("waits_for", " ", -1).cast("bigint")))
+    edited_at = F.coalesce("commit_at", recorded_at, "latest_at")
+    edited = rows.withColumns({"edit": edit, "yields": yields, "size": size, "edited_at": edited_at})
+    return edited.withColumn("sent", F.when(_is_sent(), sent))
+
+
+def _withheld_row() -> Column:
+    """Return the part of a `waits_for` that says which row is withheld."""
+    return F.concat(F.lit(f"{Edit.WITHHELD} "), F.coalesce(F.col("current").cast("string"), F.lit("deletion")))
 
 
 def _excessive_size() -> Column:
@@ -427,7 +437,8 @@ def _with_records(rows: DataFrame, mode: Mode) -> DataFrame:
     own_number = F.array_compact(F.array(F.when(_is_sent(), row_versions.number_of(F.col("own")))))
     unsent = F.when(F.col("yields"), YIELDING).otherwise(Wait.SEND)
     oversized = F.concat_ws(" ", unsent, edit, current.cast("string"), F.col("size"))
-    unsent = F.when(edit == Edit.OVERSIZED, oversized).otherwise(unsent)
+    withheld = F.concat_ws(" ", unsent, _withheld_row(), F.unix_micros("edited_at").cast("string"))
+    unsent = F.when(edit == Edit.OVERSIZED, oversized).when(edit == Edit.WITHHELD, withheld).otherwise(unsent)
     unwritten = F.when(action == RowAction.ALTERED, ALTERED).when(action == RowAction.UNFIT, UNFIT)
     unwritten = unwritten.when(F.col("is_discarded"), DISCARDED).when(F.col("winner").isNotNull(), Wait.WRITE)
     new = {

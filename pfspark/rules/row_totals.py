@@ -67,6 +67,7 @@ class Totals:
     removed: int = _count_if(f"action = '{RowAction.REMOVE}'")
     received_deletions: int = _count_if(f"action = '{RowAction.REMOVE}' and not is_discarded")
     overwritten: int = _count_if(f"action = '{RowAction.WRITE}' and current is not null")
+    reinserted: int = _count_if(f"action = '{RowAction.WRITE}' and current is null and recorded_row is not null")
     added_hashes: int = 0
     removed_hashes: int = 0
     spared: int = _count_if(f"action = '{RowAction.SPARE}'")

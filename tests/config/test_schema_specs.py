@@ -10,6 +10,7 @@ from pfspark.query.syncs.call_limits import CallLimits
 from pfspark.sync.replicate.site_files import SiteFiles
 from tests.support.output_validation import assert_declared
 
+NOT_TO_AP = "no rows go to ap, which can still read those in this lake"
 SALES = {
     "sites": ["eu", "us"],
     "exclude": ["tmp_*"],
@@ -42,9 +43,9 @@ def apply(lake, tmp_path):
 
 def test_plan_says_what_leaves_and_show_prints_the_file_back(lake, apply):
     assert apply(sales=SALES) == [
-        ("add", "sales", "no rows leave this site for ap; tables that match tmp_* stay at their sites, and leave all lakes"),
-        ("add", "sales.customers", "no rows leave this site for ap; no other columns leave this site"),
-        ("add", "sales.log", "no rows leave this site for ap"),
+        ("add", "sales", f"{NOT_TO_AP}; tables that match tmp_* stay at their sites, and leave all lakes"),
+        ("add", "sales.customers", f"{NOT_TO_AP}; no other columns leave this site"),
+        ("add", "sales.log", NOT_TO_AP),
         ("add", "sales.products", None),
     ]
     shown = export_declaration(lake._context)
@@ -52,8 +53,8 @@ def test_plan_says_what_leaves_and_show_prints_the_file_back(lake, apply):
     assert_declared(record := declaration_record(lake._context))
     assert record["schemas"]["sales.customers"] == {"key": "id", "writers": "eu", "columns": "country, id"}
     wider = {"sites": ["eu", "ap"], "columns": ["id", "name"]}
-    effects = "rows start leaving this site for ap; no rows leave this site for us; these columns start leaving this site: name"
-    says = f"{effects}; these columns stop leaving this site: country"
+    effects = "rows start going to ap; no rows go to us, which can still read those in this lake"
+    says = f"{effects}; these columns start leaving this site: name; these columns stop leaving this site: country"
     assert ("change", "sales.customers", says) in apply(sales={"tables": {"customers": wider}})
 
 
@@ -64,7 +65,7 @@ def test_omitted_declarations_stay_until_they_are_pruned(lake, apply):
         assert {what for what, _, _ in apply(**omitting)} <= {"stays", "same"}
     lake.organization("main", suspended=True)
     assert export_declaration(lake._context)["schemas"] == {"sales": SALES}
-    says = "rows start leaving this site for ap; all columns start leaving this site"
+    says = "rows start going to ap; all columns start leaving this site"
     assert ("remove", "sales.customers", says) in apply(prune=True)
     assert "schemas" not in export_declaration(lake._context) and apply(prune=True) == []
 
@@ -87,6 +88,13 @@ def test_names_are_read_as_people_write_them(lake, apply):
         ({"tables": {"t": {"key": False, "columns": ["v"]}}}, "only if it has one writer"),
         ({"tables": {"t": {"key": True}}}, "or false for a table without a key"),
         ({"tables": {"t": {}, "T": {}}}, "are the same name"),
+        ({"sites": ["EU"]}, "Did you mean 'eu'"),
+        ({"tables": {"customers_*": {"columns": ["id"]}}}, "has a wildcard"),
+        ({"tables": {"customers ": {"columns": ["id"]}}}, "an outer blank"),
+        ({"exclude": "tmp_*, hr_*"}, "Give each pattern separately"),
+        ({"include": [" fact_*"]}, "Give each pattern separately"),
+        ({"tables": {"t": {"key": "region,id"}}}, r'a list, such as \["region", "id"\]'),
+        ({"tables": {"t": {"columns": "id, name"}}}, r'a list, such as \["id", "name"\]'),
         ({"erase_within": "2d"}, "takes at least"),
     ],
 )
@@ -94,6 +102,25 @@ def test_invalid_declaration_changes_nothing(lake, apply, settings, message):
     with pytest.raises(PfsparkError, match=message):
         apply(sales=settings)
     assert lake._context.organizations == []
+
+
+def test_site_remembers_when_it_was_no_writer():
+    spec = SchemaSpec()
+    for seconds, writers, own in (1, "eu", None), (2, "us", None), (3, "ap", "eu"), (4, "ap", "eu"), (5, "eu", "us"):
+        applied = SchemaSpec(writers=(writers,), tables={"t": TableSpec(writers=own and (own,))})
+        spec = applied.replacing(spec, seconds * 1000)
+    assert spec.stray_periods("other", "eu") == ((2, 5),) and spec.stray_periods("t", "eu") == ((2, 3), (5, None))
+    assert spec.has_settings_of(applied) and len(spec.switches) == 4
+
+
+def test_file_that_is_applied_again_after_a_restore_keeps_the_time_of_the_switch():
+    by_eu, by_us = SchemaSpec(writers=("eu",)), SchemaSpec(writers=("us",))
+    backup = by_eu.replacing(SchemaSpec(), 1000)
+    published = by_us.replacing(backup, 2000)
+    for lake in backup, SchemaSpec():
+        merged = by_us.replacing(lake, 9000).continuing(published)
+        assert merged.stray_periods("t", "eu") == ((2, None),) and merged.continuing(merged) == merged and merged.revision > 9000
+    assert backup.continuing(published) == published
 
 
 def files(site, **sites):

@@ -83,7 +83,7 @@ def conflict():
         "conflicts": lakes["us"].table_conflicts("products").select("id", "v", "_store").collect(),
     }
     overview["lacking"] = [[each["site"], each["arrived"], each["lag_s"] is not None] for each in Syncs(lakes["us"]).peers()]
-    replicate("eu")
+    replicate("eu", tables=["*", "events"])
     with shared(spark, f"{prefix}_eu"):
         overview["arrived"] = [[each["arrived"], each["conflicts"]] for each in lakes["us"].wait_for_tables(at_most=timedelta(0))]
     pairs = lakes["us"].table_conflicts("products", winners=True).select("v", "_winner.v", "_differs").collect()

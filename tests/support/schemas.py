@@ -13,6 +13,9 @@ from tests.support.hosts import Sites
 from tests.support.output_validation import assert_declared
 from tests.support.table_sync import FEED, Copy
 
+UNRESTRICTED = {"direction": "both", "delete": True}
+"""The options that lift the direction and the --no-delete of earlier calls."""
+
 
 class Schema:
     """The tables of one host. `problems` has those of its last call, by table."""

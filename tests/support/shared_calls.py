@@ -14,11 +14,11 @@ from dataclasses import dataclass, field
 from functools import wraps
 from typing import NamedTuple
 
-from tests.support.schemas import Schema
+from tests.support.schemas import UNRESTRICTED, Schema
 from tests.support.table_sync import FEED, Copy
 
-MAX_DELETE = 2
-"""The limit of all calls, so that a story needs few rows to have its deletions held."""
+DEFAULTS = {"max_delete": 2, **UNRESTRICTED}
+"""The options of a call that has none. They lift those of earlier calls, and let a few rows suffice for a hold."""
 
 
 class Call(NamedTuple):
@@ -92,6 +92,10 @@ class Site:
     @step
     def does(seat: Seat, action: Callable[..., object], *args):
         action(seat.table, *args)
+
+    @step
+    def declares(seat: Seat, **settings):
+        seat.schema.declare(tables={seat.name: settings})
 
     @step
     def decides(seat: Seat, verdict: str):
@@ -178,7 +182,7 @@ def play(stories: Mapping[str, Story], sites: Sequence[Schema]) -> dict[str, str
         site, other = sorted(sites, key=lambda each: each.host != call.host)
         sharing = [run for run in waiting if waiting[run] == call]
         with site.sites.unreachable(other.host) if call.is_cut_off else nullcontext():
-            counts = site.replicate(tables=[run.table for run in sharing], **{"max_delete": MAX_DELETE, **dict(call.options)})
+            counts = site.replicate(tables=[run.table for run in sharing], **DEFAULTS | dict(call.options))
         for run in sharing:
             run.note_call(counts.get(run.table, {}), site.problems.get(run.table))
     return {name: run.failure for name, run in runs.items()}

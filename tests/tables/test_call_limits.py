@@ -1,7 +1,6 @@
 """A call that is pasted beside a scheduled job, without the job's options, does no more than the job."""
 
 import json
-import logging
 import shutil
 import subprocess
 import sys
@@ -10,12 +9,12 @@ from datetime import timedelta
 import pytest
 
 from pfspark import cli
-from pfspark.errors import RefusedError, UsageError
+from pfspark.errors import NotArrivedError, RefusedError, UsageError
 from pfspark.lake.configuration.organizations import export_declaration
 from pfspark.lake.syncs import Syncs
 from pfspark.query.syncs.call_limits import CallLimits, Grant
 from pfspark.sync.control.options import Options
-from pfspark.sync.replicate.permissions import Choices, Permissions, after_call
+from pfspark.sync.replicate.permissions import Choices, Permissions
 from tests.support.failures import rejoin
 from tests.support.lake_contents import in_any_file
 from tests.support.processes import ROOT, environment
@@ -24,6 +23,7 @@ from tests.support.table_sync import commits
 
 ROWS = "SELECT int(id), 'old' AS v FROM range(0, 3, 1, 1)"
 SECRETS = "SELECT 1 AS id, 'secret-salary' AS v"
+SALARIES = "SELECT 1 AS id, 'secret-salary' AS salary"
 KEYS = {"t": "id"}
 
 
@@ -32,8 +32,10 @@ def permissions_after(*calls, replicated=()):
     limits = CallLimits()
     for number, call in enumerate(calls):
         choices = Choices(**call | {"exclude": frozenset(call.get("exclude", ()))})
-        limits = after_call(limits, choices, replicated if number else ())
-    return Permissions(choices, Options("both", (), True, False, choices.max_delete, False, False, False, True), "eu", limits)
+        options = Options("both", (), True, False, choices.max_delete, False, False, False, True)
+        permissions = Permissions(choices, options, "eu").following(limits, replicated if number else ())
+        limits = permissions.limits
+    return permissions
 
 
 @pytest.mark.parametrize(
@@ -42,10 +44,15 @@ def permissions_after(*calls, replicated=()):
         ([{}], [], "a b tmp_1"),
         ([{"exclude": ["tmp_*"]}, {}], [], "a b"),
         ([{"exclude": ["tmp_*"]}, {"tables": ("*",)}, {}], [], "a b"),
-        ([{"exclude": ["tmp_*"]}, {"tables": ("tmp_*",)}], [], ""),
-        ([{"exclude": ["tmp_*"]}, {"tables": ("tmp_1",)}, {"exclude": ["tmp_*"]}, {}], [], "a b tmp_1"),
+        ([{"exclude": ["tmp_*"]}, {"tables": ("t*",)}], [], ""),
+        ([{"exclude": ["tmp_*"]}, {"tables": ("tmp_*",)}, {}], [], "a b tmp_1"),
+        ([{"exclude": ["tmp_*"]}, {"tables": ("tmp_1",)}, {}], [], "a b tmp_1"),
+        ([{"exclude": ["tmp_*"]}, {"tables": ("tmp_1",)}, {"exclude": ["tmp_*"]}, {}], [], "a b"),
         ([{"exclude": ["tmp_*"]}, {"tables": ("tmp_1",)}, {"exclude": ["tmp_1"]}, {}], [], "a b"),
-        ([{}, {"exclude": ["a", "b"]}, {}], ["a"], "a tmp_1"),
+        ([{}, {"exclude": ["a", "b"]}, {}], ["a"], "tmp_1"),
+        ([{}, {"exclude": ["a", "b"]}, {"tables": ("a",)}, {}], ["a"], "a tmp_1"),
+        ([{}, {"exclude": ["a*"]}, {"tables": ("a*",)}, {}], ["a"], "a b tmp_1"),
+        ([{}, {"exclude": ["a*", "a"]}, {"tables": ("a*",)}, {}], ["a"], "b tmp_1"),
         ([{}, {"exclude": ["a"]}], ["a"], "b tmp_1"),
         ([{"tables": ("a",)}, {}], [], "a"),
         ([{"tables": ("a",)}, {"exclude": ["b"]}, {"delete": True}], [], "a"),
@@ -63,14 +70,18 @@ def test_tables_of_a_call(calls, replicated, selected):
     [
         ([{"delete": False}, {}], ("both", False, 100)),
         ([{"delete": False}, {"delete": True}, {}], ("both", True, 100)),
-        ([{}, {"delete": False, "direction": "push"}, {}], ("both", True, 100)),
+        ([{}, {"delete": False, "direction": "push"}, {}], ("push", False, 100)),
+        ([{}, {"delete": False, "tables": ("a*",)}, {"tables": ("*a",)}, {}], ("both", False, 100)),
+        ([{}, {"delete": False, "tables": ("a",)}, {"delete": True, "exclude": ["a"]}, {"tables": ("a",)}], ("both", False, 100)),
+        ([{}, {"delete": False, "tables": ("a",)}, {"delete": True}, {}], ("both", True, 100)),
         ([{"direction": "push"}, {}, {}], ("push", True, 100)),
-        ([{"direction": "push"}, {"direction": "pull"}, {}], ("both", True, 100)),
+        ([{"direction": "push"}, {"direction": "pull"}, {}], ("pull", True, 100)),
         ([{"direction": "push"}, {"direction": "both", "tables": ("b",)}, {}], ("push", True, 100)),
         ([{"direction": "push"}, {"direction": "both", "tables": ("a",)}, {}], ("both", True, 100)),
         ([{"direction": "push", "tables": ("b",)}, {"tables": ("a",)}], ("push", True, 100)),
         ([{"exclude": ["a"]}, {"tables": ("a",), "direction": "push"}, {"exclude": ["a"]}, {}], ("push", True, 100)),
         ([{"exclude": ["a"]}, {"tables": ("a",), "is_refill": True}, {}], ("push", True, 100)),
+        ([{}, {"max_delete": 0}, {}], ("both", True, 100)),
         ([{"max_delete": 0}, {}], ("both", True, 0)),
         ([{"max_delete": 0}, {"max_delete": 5000}], ("both", True, 5000)),
         ([{"max_delete": 0}, {"max_delete": 5000}, {}], ("both", True, 100)),
@@ -81,9 +92,10 @@ def test_options_of_a_table(calls, expected):
     assert (options.direction, options.delete, options.limit) == expected
 
 
-def test_jobs_that_take_turns_leave_the_limits_as_they_are():
-    jobs = [{"exclude": ["big*"], "direction": "pull"}, {"tables": ("big",), "delete": False, "keys": {"big": ("id",)}}]
-    assert permissions_after(*jobs).limits == permissions_after(*jobs, jobs[0]).limits == permissions_after(*jobs * 2).limits
+@pytest.mark.parametrize("job", [{}, {"exclude": ["b*"], "direction": "pull"}, {"tables": ("a", "b*"), "delete": False}])
+def test_repeated_call_leaves_the_limits_as_they_are(job):
+    once, twice = (permissions_after({}, *[job] * count, replicated=["a", "big"]).limits for count in (1, 2))
+    assert once == twice
 
 
 def limits_shown(site):
@@ -96,18 +108,53 @@ def has_secret(site):
 
 @pytest.mark.integration
 @pytest.mark.data_loss
-def test_pasted_call_and_prune_keep_the_limits_of_the_job(hosts, caplog):
+def test_pasted_call_and_prune_keep_the_latest_limits(hosts):
     eu, us = hosts
-    eu["t"].create(ROWS), eu["salaries"].create(SECRETS)
-    assert eu.replicate(keys=KEYS, exclude="salaries", delete=False, erase_within="90d") == {"t": {"rows_sent": 3}}
-    eu["t"].sql("DELETE FROM $t WHERE id = 0")
-    with caplog.at_level(logging.WARNING):
-        assert eu.replicate() == {} and not eu.problems
-    assert sum("leaves out salaries and keeps --no-delete" in each for each in caplog.messages) == 1
-    assert limits_shown(eu) == {"salaries": ["local"], "t": ["--no-delete"]} and not eu.failed_check()
+    eu["t"].create(ROWS), eu["orders_1"].create(ROWS), eu["tmp_1"].create(SECRETS)
+    assert eu.replicate(keys=KEYS, exclude="tmp_*", erase_within="90d").keys() == {"t", "orders_1"}
+    assert eu.replicate(exclude=["tmp_*", "orders_*"], delete=False) == {} == eu.problems
+    eu["t"].sql("DELETE FROM $t WHERE id = 0"), eu["orders_1"].sql(f"INSERT INTO $t {SECRETS}"), eu["orders_2"].create(SECRETS)
+    assert eu.replicate() == {} and eu.problems.keys() == {"t", "orders_1", "orders_2"}
+    assert "has had --no-delete" in eu.problems["t"] and "has had --exclude orders_*" in eu.failed_check()
+    assert limits_shown(eu) == {
+        "tmp_1": ["local"],
+        "t": ["--no-delete"],
+        "orders_1": ["--exclude orders_1"],
+        "orders_2": ["local"],
+    }
     plan = eu.lake.apply(eu.sites.declared, prune=True)
     assert [each for each in plan.changes if each.of == "folder"] == [] == plan.rows["edits"]
-    assert us.replicate() == {"t": {"rows_written": 3}} and not has_secret(eu) and not has_secret(us)
+    assert us.replicate() == {"t": {"rows_written": 3}, "orders_1": {"rows_written": 3}}
+    assert not has_secret(eu) and not has_secret(us)
+
+
+@pytest.mark.exhaustive
+def test_what_an_omitted_option_keeps_back_is_a_problem_until_it_is_passed_or_lifted(hosts, mend):
+    eu, us = hosts
+    eu["t"].create(ROWS), eu["orders_1"].create(ROWS), eu.replicate(keys=KEYS), us.replicate()
+    (
+        eu.replicate(exclude="orders_*"),
+        eu["orders_2"].create(ROWS),
+        eu.replicate(tables="t"),
+        eu.replicate(),
+        eu.replicate(tables="t"),
+    )
+    assert "orders_" in eu.failed_check()
+    with pytest.raises(NotArrivedError, match="orders_2"):
+        eu.lake.wait_for_tables(at_most="0s")
+    eu.replicate(), mend(eu, "orders_2", "has had --exclude orders_*", "--table 'orders_*'")
+    assert eu.replicate() == {} == eu.problems and not eu.failed_check()
+    eu["t"].sql("DELETE FROM $t WHERE id = 0"), eu.replicate(), us["own"].create(ROWS)
+    assert us.replicate(direction="send", exclude="own") == {} == us.problems
+    assert us.replicate(exclude="own") == {} and us.problems.keys() == {"t", "orders_2"}
+    (
+        mend(us, "orders_2", "it was not created"),
+        mend(us, "t", "1 waiting change, because an earlier call has had --direction send"),
+    )
+    assert len(us["t"].rows()) == 2 and len(us["orders_2"].rows()) == 3
+    assert us.replicate(tables="own", direction="receive") == {} == us.problems
+    us.replicate(), mend(us, "own", "it was not sent")
+    assert us.replicate() == {} == us.problems and not us.failed_check() and eu.replicate().keys() == {"own"}
 
 
 @pytest.mark.exhaustive
@@ -116,11 +163,11 @@ def test_exact_name_starts_an_excluded_table_and_later_ones_stay_local(hosts, ca
     eu["t"].create(ROWS), eu["tmp_1"].create(ROWS)
     eu.replicate(keys=KEYS | {"later": "id"}, exclude="sales.tmp_*"), us.replicate()
     eu["tmp_2"].create(SECRETS), eu["later"].create(ROWS)
-    assert eu.replicate(tables="*") == {"later": {"rows_sent": 3}} and eu.replicate(tables="tmp_*") == {}
+    assert eu.replicate(tables="*") == {"later": {"rows_sent": 3}} and eu.problems.keys() == {"tmp_2"}
     assert {each["table"][-5:]: each["key"] for each in Syncs(eu.lake).tables()}["later"] == ["id"]
     assert eu.replicate(tables="tmp_1") == {"tmp_1": {"rows_sent": 3}}
     eu["tmp_1"].sql("INSERT INTO $t VALUES (9, 'new')")
-    assert eu.replicate(exclude="tmp_*") == {} and eu.replicate() == {"tmp_1": {"rows_sent": 1}}
+    assert eu.replicate(exclude="tmp_*") == {} and eu.replicate(tables="tmp_1") == {"tmp_1": {"rows_sent": 1}}
     settle(us, eu)
     assert us.contents().keys() == {"t", "tmp_1", "later"} and not has_secret(us)
     before = commits(eu.sites.path("eu"))
@@ -147,7 +194,7 @@ def test_site_that_has_only_received_sends_nothing_until_it_is_told_to(hosts, me
 @pytest.mark.exhaustive
 def test_folder_of_the_job_is_kept_and_another_inherits_its_exclusions(hosts):
     eu, us = hosts
-    eu["t"].create(ROWS), eu["salaries"].create(SECRETS)
+    eu["t"].create(ROWS), eu["salaries"].create(SALARIES)
     eu.replicate(keys=KEYS, exclude="salaries", folder="/europe/sales")
     eu["t"].sql("INSERT INTO $t VALUES (9, 'new')")
     assert eu.replicate() == {"t": {"rows_sent": 1}} and us.replicate(folder="/europe/sales") == {"t": {"rows_written": 4}}
@@ -160,7 +207,7 @@ def test_folder_of_the_job_is_kept_and_another_inherits_its_exclusions(hosts):
 @pytest.mark.parametrize("event", ["rejoin", "forget", "move"])
 def test_limits_outlast_the_health_of_the_schema(hosts, event):
     eu, us = hosts
-    eu["t"].create(ROWS), eu["salaries"].create(SECRETS)
+    eu["t"].create(ROWS), eu["salaries"].create(SALARIES)
     eu.replicate(keys=KEYS, exclude="salaries", delete=False), settle(us, eu)
     eu["t"].sql("DELETE FROM $t WHERE id = 0")
     if event == "rejoin":
@@ -175,10 +222,18 @@ def test_limits_outlast_the_health_of_the_schema(hosts, event):
 
 
 @pytest.mark.exhaustive
+def test_paused_table_stays_a_problem_after_its_sync_is_forgotten(hosts):
+    eu, us = hosts
+    eu["t"].create(ROWS), eu.replicate(keys=KEYS), us.replicate(), eu.replicate(exclude="t")
+    Syncs(eu.lake).forget(eu.status()["t"]["sync"])
+    assert eu.replicate() == {} and "has had --exclude t" in eu.problems["t"]
+
+
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("event", ["rejoin", "forget"])
 def test_call_that_has_lost_its_folder_is_refused_instead_of_starting_another(hosts, paste, event):
     eu, us = hosts
-    eu["t"].create(ROWS), eu["salaries"].create(SECRETS)
+    eu["t"].create(ROWS), eu["salaries"].create(SALARIES)
     eu.replicate(keys=KEYS, tables="t", folder="/europe"), us.replicate(folder="/europe"), eu.replicate()
     rejoin(eu, keeps_tables=True) if event == "rejoin" else Syncs(eu.lake).forget(eu.status()["europe"]["sync"])
     with pytest.raises(RefusedError, match="was replicated through /europe") as refusal:
@@ -187,20 +242,8 @@ def test_call_that_has_lost_its_folder_is_refused_instead_of_starting_another(ho
     paste(str(refusal.value), code=1 if event == "rejoin" else 0)
     for _ in range(3):
         us.replicate(folder="/europe"), eu.replicate()
-    assert not eu.problems and "sales" not in eu.status()
+    assert eu.problems.keys() == {"salaries"} and "sales" not in eu.status()
     assert eu.replicate(folder="/mistyped").keys() == {"t"} and not has_secret(eu)
-
-
-@pytest.mark.exhaustive
-def test_excluded_table_is_not_sent_if_it_is_misspelled_or_renamed(hosts, mend):
-    eu, _ = hosts
-    eu["t"].create(ROWS), eu["salaries"].create(SECRETS), eu["tmp_1"].create(ROWS)
-    assert eu.replicate(keys=KEYS, exclude=["salarys", "tmp_*"]).keys() == {"t"} and eu.replicate() == {}
-    mend(eu, "salaries", "the excluded name salarys resembles it", "--exclude salaries")
-    for old, new in ("salaries", "payments"), ("payments", "archive"), ("tmp_1", "final"):
-        shutil.move(eu.path / old, eu.path / new)
-        assert eu.replicate().keys() == {new} & {"final"} and not eu.problems
-    assert not has_secret(eu) and eu.replicate(tables="archive") == {"archive": {"rows_sent": 1}}
 
 
 @pytest.mark.exhaustive
@@ -238,7 +281,7 @@ def test_limits_of_an_earlier_release_are_kept(hosts, tmp_path):
         eu.path, us.path = eu.path.with_name(name), us.path.with_name(name)
         eu["t"].create(ROWS)
         if name in ("excluding", "selecting"):
-            eu["salaries"].create(SECRETS)
+            eu["salaries"].create(SALARIES)
         calls += [
             (eu.sites.path("eu"), eu.path, options | {"keys": KEYS}),
             (us.sites.path("us"), us.path, {"direction": "receive", "max_delete": 500}),

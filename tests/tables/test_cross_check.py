@@ -71,7 +71,11 @@ def test_held_and_left_out_rows_and_a_new_column_raise_no_alarm(hosts):
     us["widened"].sql("UPDATE $t SET v = 'us' WHERE id = 1")
     us.replicate(direction="send"), eu.replicate()
     for _ in range(2):
-        us.replicate(exclude="spared", max_delete=1), us.replicate(tables="spared", delete=False), eu.replicate()
+        (
+            us.replicate(exclude="spared", max_delete=1, direction="both"),
+            us.replicate(tables="spared", delete=False, direction="both"),
+            eu.replicate(),
+        )
         assert "differs" not in eu.failed_check() + us.failed_check()
     assert us.held().keys() == {"held"} and len(us["spared"].rows()) == 8
     ours, theirs = (checksums(each.lake) for each in hosts)

@@ -158,7 +158,7 @@ def test_every_directory_is_replicated_or_named_and_every_problem_is_recorded(ho
     eu, us = hosts
     eu.path.mkdir(parents=True)
     for name in "_raw_users", "x[1]", "a:b", "t${x}", "Twice", "twice", "salaries", ".hidden", "spaced":
-        write_deltalake(tmp_path / "new", pa.table({"Order Id" if name == "spaced" else "id": [1]}))
+        write_deltalake(tmp_path / "new", pa.table({{"spaced": "Order Id", "salaries": "pay"}.get(name, "id"): [1]}))
         (tmp_path / "new").rename(eu.path / name)
     (eu.path / "_dlt_loads").mkdir(), (eu.path / "_dlt_loads" / "1.jsonl").write_text("{}")
     for _ in range(2):

@@ -216,14 +216,14 @@ def test_wider_list_replaces_no_local_values_unasked(hosts):
     notes = add_notes(us)
     declare(eu, us, columns=("id", "v", "extra")), eu.replicate(), us.replicate()
     assert us.problems == {} and us["t"].values("note") == notes and us["t"].values("extra") == eu["t"].values("extra")
-    # An edit of a column that then leaves the list is a row that only this site has.
+    # An edit of a column that then leaves the list is a row that only this site has, and makes the column stay.
     us["t"].sql(f"UPDATE $t SET extra = '{SECRET}' WHERE id = 0")
     declare(eu, us), eu.replicate()
     assert_refused(us, "lacks changes made here")
     us.decide(t="approve"), us.replicate()
-    assert names(us) == ["id", "v", "note"] and us["t"].values("note") == notes
+    assert us["t"].values("extra")[0] == SECRET and us["t"].values("note") == notes
     declare(eu, us, columns=None), eu.replicate()
-    assert_refused(us, "its own columns (note)")
+    assert_refused(us, "its own columns (note, extra)")
     us.decide(t="approve")
     assert_agree(us, eu, columns=("id", "v", "note", "extra"))
     assert_private(eu, us)
@@ -251,7 +251,7 @@ def test_list_must_suit_the_table_and_its_key(hosts):
     declare(eu, us, columns=("id",))
     assert_refused(eu, "only if no other site has written rows")
     eu.replicate(tables=["t"], reseed=True), us.replicate()
-    assert us.problems == {} and names(us) == ["id"] and eu["t"].values()[0] == "us"
+    assert us.problems == {} and us["t"].values()[0] == eu["t"].values()[0] == "us"
     assert_private(eu, us)
 
 
@@ -355,18 +355,6 @@ def test_later_edit_of_a_local_column_wins_no_conflict(hosts):
 
 
 @pytest.mark.exhaustive
-def test_rejected_deletion_says_where_the_local_values_are(hosts, caplog):
-    eu, us = hosts
-    declare(eu, us)
-    create_source(eu)
-    eu.replicate()
-    eu["t"].sql("DELETE FROM $t WHERE id > 0"), eu.replicate(max_delete=1)
-    eu.decide(t="reject"), eu.replicate(max_delete=1)
-    assert eu["t"].values("tax") == {0: f"{SECRET} 0", 1: DEFAULT, 2: DEFAULT, 3: DEFAULT}
-    assert "the defaults of its local columns (Tax, extra, area)" in caplog.text
-
-
-@pytest.mark.exhaustive
 def test_mapped_and_clustered_copy_keeps_its_local_columns_when_the_list_changes(hosts):
     eu, us = hosts
     declare(eu, us, columns=("id", "v", "extra"))
@@ -384,19 +372,6 @@ def test_mapped_and_clustered_copy_keeps_its_local_columns_when_the_list_changes
         assert us["t"].rows("id", "`my note`", "tags") == local and us["t"].detail().clusteringColumns == [clustering]
         with pytest.raises(Exception, match="EXCEED"):
             us["t"].sql("UPDATE $t SET `my note` = repeat('x', 13)")
-    assert_private(eu, us)
-
-
-@pytest.mark.exhaustive
-def test_copy_or_new_name_of_a_listed_table_is_not_sent_whole(hosts):
-    eu, us = hosts
-    declare(eu, us)
-    rows = f"SELECT 1 AS id, 'listed' AS v, '{SECRET}' AS tax"
-    eu["t"].create(rows), eu["archive"].create("SELECT 1 AS id")
-    eu.replicate()
-    eu["backup"].create(rows), eu.drop("archive"), eu["t"].path.rename(eu["archive"].path), eu["t"].create(rows)
-    eu.replicate(tables="t"), eu.replicate(), us.replicate()
-    assert "may be a copy of t" in eu.problems["backup"] and "is the former table t" in eu.problems["archive"]
     assert_private(eu, us)
 
 

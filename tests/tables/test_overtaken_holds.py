@@ -34,7 +34,7 @@ def test_hold_outlasts_other_calls_a_kill_and_the_loss_of_its_list(hosts, monkey
     with monkeypatch.context() as patch, pytest.raises(Killed):
         patch.setattr("pfspark.sync.table.applying.compaction.compact", lambda *_: kill())
         eu.replicate(tables="killed", **LIMIT)
-    eu.replicate(max_delete=1)
+    eu.replicate(max_delete=1, direction="both")
     Syncs(eu.lake).forget(eu.status()["forgotten"]["sync"])
     eu["loaded"].sql(f"INSERT INTO $t {numbered(0, 8)}")
     for name in names:

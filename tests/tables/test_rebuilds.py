@@ -165,7 +165,7 @@ def test_later_of_two_keyless_rebuilds_wins_in_any_order_of_calls(spark, tmp_pat
             us.replicate(exclude="unsent")
         with eu.sites.unreachable("us"):
             eu.replicate()
-        settle(asia, us, eu)
+        settle(asia, us, eu, tables=["*", "unsent"])
         texts = [{name: text_of(site[name]) for name in site.contents()} for site in (eu, asia, us)]
         expected = {"crossed": "aex", "unsent": "aex", "same": "axx", "seed": "ass"}
         assert texts == [expected, expected, expected | {"crossed": "aux", "unsent": "aux"}]

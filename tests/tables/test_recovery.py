@@ -81,7 +81,7 @@ def test_restored_machine_adds_no_rerun_to_its_load_and_keeps_an_approved_deleti
     for _ in range(3):
         eu.replicate(direction="receive"), us.replicate()
     assert all("it was restored" in each.problems["t"] for each in hosts)
-    eu.replicate(max_delete=2), us.replicate(), eu.replicate(max_delete=2)
+    eu.replicate(max_delete=2, direction="both"), us.replicate(), eu.replicate(max_delete=2)
     assert eu.problems == us.problems == {}
     assert (
         eu.contents()

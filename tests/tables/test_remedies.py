@@ -99,7 +99,7 @@ def test_rows_that_a_copy_refuses(hosts, mend, paste):
     mend(us, "frozen", "append-only"), mend(us, "widened", "has widened a type"), mend(us, "blocked", "does not send")
     eu["doubled"].sql("DELETE FROM $t WHERE v = 'b'"), mend(eu, "doubled", "null or not unique")
     eu["parted"].sql("UPDATE $t SET v = 'valid'"), eu.replicate(tables="parted"), mend(us, "parted", "partition value")
-    assert_equal_without_problems(us, eu)
+    assert_equal_without_problems(us, eu, direction="both")
 
 
 @pytest.mark.exhaustive

@@ -12,7 +12,7 @@ from pfspark import cli
 from pfspark.errors import NotArrivedError, RefusedError, UsageError
 from pfspark.lake.configuration.organizations import export_declaration
 from pfspark.lake.syncs import Syncs
-from tests.support.failures import Snapshot
+from tests.support.failures import Snapshot, rejoin
 from tests.support.lake_contents import in_any_file
 from tests.support.output_validation import assert_declared
 from tests.support.processes import ROOT, environment
@@ -106,27 +106,11 @@ def test_only_the_writer_sends_and_a_table_that_was_sent_by_mistake_is_taken_bac
     assert all(each.status().keys() == {"sales", "t"} and "salaries" not in str(each.lake.folders().collect()) for each in hosts)
 
 
-@pytest.mark.integration
-@pytest.mark.data_loss
-def test_misspelled_or_renamed_table_does_not_escape_its_declaration(hosts):
-    eu, _ = hosts
-    eu["salaries"].create(SECRETS)
-    eu.lake.apply({**eu.sites.declared, "schemas": {"eu.sale": {"sites": ["eu"]}}})
-    with pytest.raises(RefusedError, match=r"declares \[schemas.eu.sale\], which resembles it"):
-        eu.replicate()
-    eu.declare(tables={"salarys": {"sites": ["eu"]}}, prune=True)
-    assert eu.replicate() == {} and "the name salarys in the organization's file resembles it" in eu.problems["salaries"]
-    eu.declare(exclude=["salaries"], prune=True)
-    assert eu.replicate() == {} == eu.problems
-    shutil.move(eu.path / "salaries", eu.path / "pay")
-    assert eu.replicate() == {} == eu.problems and not has_secret(eu)
-
-
 @pytest.mark.exhaustive
 def test_site_that_leaves_a_table_out_leaves_its_list_and_returns(three, capsys):
     eu, us, ap = three
     eu["t"].create(ROWS), eu["products"].create(ROWS)
-    eu.replicate(), us.replicate(), ap.replicate(tables="products")
+    eu.replicate(), us.replicate(), ap.replicate(exclude="t")
     settle(eu, us, ap)
     eu["t"].sql("INSERT INTO $t VALUES (9, 'secret-salary')")
     settle(eu, us, ap)
@@ -260,29 +244,16 @@ def test_restored_lake_sends_nothing_that_a_later_file_keeps_local(hosts, tmp_pa
         assert eu.replicate() == {"t": {"rows_sent": 1}}
 
 
-@pytest.mark.integration
-@pytest.mark.data_loss
-def test_copy_of_a_table_with_fewer_sites_is_not_sent_unasked(hosts):
-    eu, us = hosts
-    eu["salaries"].create(SALARIES), eu["backup"].create(SALARIES)
-    eu.declare(tables={"salaries": {"sites": ["eu"]}})
-    assert eu.replicate().keys() == {"salaries"} and "may be a copy of salaries" in eu.problems["backup"]
-    eu.drop("salaries"), eu["pay"].create(SALARIES)  # it is rebuilt and renamed between two calls
-    eu["backup"].sql("ALTER TABLE $t ADD COLUMN note STRING"), eu.replicate(direction="receive")
-    eu.replicate(), us.replicate()
-    assert all("may be a copy of salaries" in eu.problems[each] for each in ("backup", "pay")) and not has_secret(us)
-
-
 @pytest.mark.exhaustive
 def test_table_keeps_its_limits_under_another_folder_or_name_and_beside_a_declared_key(hosts):
     eu, us = hosts
-    eu["t"].create(ROWS), eu["salaries"].create(SALARIES), eu["private"].create(SECRETS)
+    eu["t"].create(ROWS), eu["salaries"].create(SALARIES), eu["private"].create(SALARIES)
     declare(hosts, tables={"salaries": {"sites": ["eu"]}, "private": {"key": "id"}})
     eu.replicate(exclude="private"), eu.replicate()
     with pytest.raises(RefusedError, match="under which it has been replicated"):
         eu.replicate(folder="/emea")
     shutil.move(eu.path, renamed := eu.path.with_name("turnover"))
-    with pytest.raises(RefusedError, match="under which it has been replicated"):
+    with pytest.raises(RefusedError, match="was replicated through /sales"):
         eu.lake.replicate(renamed)
     shutil.move(renamed, eu.path)
     eu.rebuild("salaries", SALARIES), eu.replicate()
@@ -350,3 +321,15 @@ def test_earlier_release_refuses_the_file_and_a_column_list_and_gets_no_unlisted
     eu["salaries"].create(SECRETS)
     assert eu.replicate() == {} and "runs an older release" in eu.problems["salaries"]
     assert us.contents().keys() == {"t"} and not (has_secret(eu) or has_secret(us))
+
+
+@pytest.mark.exhaustive
+@pytest.mark.data_loss
+def test_former_writer_that_has_lost_its_lake_sends_its_last_commit_and_no_stray_one(hosts):
+    eu, us = hosts
+    eu["t"].create(ROWS), declare(hosts, writers=["eu"], tables={"t": {"key": "id"}}), eu.replicate(), us.replicate()
+    eu["t"].sql("INSERT INTO $t VALUES (8, 'last')")
+    us.declare(writers=["us"]), rejoin(eu, keeps_tables=True), eu.declare(writers=["us"], tables={"t": {"key": "id"}})
+    eu["t"].sql("INSERT INTO $t VALUES (9, 'stray')")
+    settle(eu, us)
+    assert us["t"].values().keys() == {0, 1, 2, 8} and "users have changed 1 row here" in eu.problems["t"]

@@ -11,7 +11,7 @@ import shutil
 
 import pytest
 
-from tests.support.schemas import schemas
+from tests.support.schemas import UNRESTRICTED, schemas
 from tests.support.table_stories import EVENTS, LIMIT, Story
 from tests.support.table_sync import forget_logs
 
@@ -30,7 +30,7 @@ MAX_TURNS, MAX_REMEDIES = 6, 4
 
 def call(site, stories, **options):
     """Make one call for the tables of some stories, check what it has done to each, and return those that it has changed."""
-    results = site.lake.replicate(site.path, tables=[each.table for each in stories], max_delete=LIMIT, **options)
+    results = site.lake.replicate(site.path, tables=[each.table for each in stories], max_delete=LIMIT, **UNRESTRICTED | options)
     return [each for each in stories if each.check_call(site, results.get(each.table), options)]
 
 

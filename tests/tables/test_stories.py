@@ -9,6 +9,7 @@ from tests.support.selection import only
 from tests.support.shared_calls import both_have, copied, eu, play, us
 from tests.support.table_sync import FEED, session_setting
 from tests.support.thresholds import lowered_thresholds
+from tests.tables import declared_stories
 from tests.tables.test_rebuilds import KEYED, letters, numbered
 from tests.tables.test_time_zones import DATED, insert
 from tests.tables.test_unasked_writes import lose_a_file, rows
@@ -229,8 +230,8 @@ FURTHER_CASES = {
 }
 # fmt: on
 
-GUARDS = UNASKED_WRITES | OVERTAKEN_HOLDS | VERDICTS | REBUILDS | DEFINITIONS
-STORIES = GUARDS | FURTHER_CASES
+GUARDS = UNASKED_WRITES | OVERTAKEN_HOLDS | VERDICTS | REBUILDS | DEFINITIONS | declared_stories.GUARDS
+STORIES = GUARDS | FURTHER_CASES | declared_stories.FURTHER_CASES
 
 
 @pytest.fixture(scope="module", params=only("small", among=["small", "large"]))

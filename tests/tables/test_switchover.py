@@ -16,7 +16,7 @@ from tests.support.golden_schemas import golden_schema
 from tests.support.golden_tables import unpack
 from tests.support.output_validation import assert_declared
 from tests.support.releases import check_out, earlier_host
-from tests.support.schemas import schemas, settle
+from tests.support.schemas import UNRESTRICTED, schemas, settle
 from tests.support.table_sync import FEED, commits
 from tests.tables.test_oversized_rows import LARGE, low_limit
 from tests.tables.test_rebuilds import KEYED, LIMIT, numbered
@@ -128,9 +128,9 @@ def test_rows_that_the_other_site_does_not_write_have_not_arrived(hosts, tmp_pat
     causes = {"refused": "is_old", "twice": "not unique", "dropped": "the drop", "replaced": "held", "append_only": "append-only"}
     assert_missing(eu, us, excluded="Site us excludes it", **causes)
 
-    us.replicate(tables="excluded")  # a job of its own replicates it
+    us.replicate(tables="excluded"), us.replicate(tables="excluded")
     before = commits(tmp_path)
-    us.replicate(tables="excluded"), us.replicate(exclude="ex*")
+    us.replicate(tables="excluded")
     assert commits(tmp_path) == before and missing(eu, "excluded") == {}
 
     us.decide(dropped="approve"), us.replicate(tables="dropped")
@@ -171,23 +171,23 @@ def test_options_that_keep_changes_back_and_a_lost_conflict(hosts, caplog):
     eu["orders"].sql("DELETE FROM $t WHERE id = 0")
     committed = datetime.now(UTC)
     for limit in {"direction": "receive"}, {"delete": False}:
-        eu.replicate(**limit), us.replicate()
+        eu.replicate(**UNRESTRICTED | limit), us.replicate()
         assert_missing(eu, us, orders="has not sent its changes of 1 row")
-    eu.replicate()
+    eu.replicate(**UNRESTRICTED)
     for limit, cause in ({"direction": "send"}, "lacks changes of this site"), ({"delete": False}, "has not written"):
-        us.replicate(**limit)
+        us.replicate(**UNRESTRICTED | limit)
         assert_missing(eu, us, orders=cause)
         if "direction" in limit:
             least, [record] = datetime.now(UTC) - committed, Syncs(eu.lake).peers()
             assert int(least.total_seconds()) <= record["lag_s"] <= (datetime.now(UTC) - started).total_seconds()
-    us.replicate(direction="receive")
+    us.replicate(direction="receive", delete=True)
     assert_missing(eu, us)
 
     for site in eu, us:
         site["orders"].sql(f"UPDATE $t SET v = '{site.host}' WHERE id = 1")
     eu.replicate(), us.replicate(direction="receive")
     assert_missing(eu, us, orders="not overwritten")
-    us.replicate()
+    us.replicate(direction="both")
     [record] = eu.lake.wait_for_tables("orders", sites="us", at_most="0m")
     assert (record["conflicts"], us["orders"].values()[1]) == (1, "us") and "where it has 1 conflict" in caplog.text
 

@@ -7,7 +7,7 @@ from deltalake import DeltaTable
 from pfspark import cli
 from pfspark.lake.syncs import Syncs
 from tests.support.failures import rejoin
-from tests.support.schemas import assert_equal_without_problems, schemas, settle
+from tests.support.schemas import UNRESTRICTED, assert_equal_without_problems, schemas, settle
 from tests.support.table_sync import OLD, commits, forget_logs, session_setting
 
 KEYS = {"t": "id"}
@@ -120,7 +120,7 @@ def test_deletions_of_a_repair_stay_held_through_other_calls_and_edits(hosts, ke
     eu["t"].create(rows(0, 8, files=4))
     eu.replicate(keys={"t": key}), us.replicate(), lose_a_file(eu["t"])
     [first, _] = sorted({*range(8)} - eu["t"].values().keys())
-    eu.replicate(delete=False), eu.replicate(direction="receive"), eu.replicate(max_delete=1000)
+    eu.replicate(delete=False), eu.replicate(direction="receive", delete=True), eu.replicate(max_delete=1000, **UNRESTRICTED)
     assert "2 deletions held" in eu.problems["t"] and "rejecting brings them back" in eu.problems["t"]
     eu["t"].sql(f"INSERT INTO $t VALUES ({first}, 'eu')"), eu.replicate(), us.replicate()
     assert len(eu.held()["t"]) == 1 and len(us["t"].rows()) == 8
@@ -158,7 +158,7 @@ def test_rival_updates_are_held_at_every_site_and_approved_once_there(spark, tmp
         eu["t"].create(rows(0, 3)), settle(eu, us, ap), update_at(eu, us)
         eu.replicate(), ap.replicate(), us.replicate(direction="receive")
         assert "would double 1 row" in us.problems["t"] and "Approving keeps the new rows" in effects(us).pop()
-        us["t"].sql("INSERT INTO $t VALUES (9, 'later')"), settle(us, eu, ap)
+        us["t"].sql("INSERT INTO $t VALUES (9, 'later')"), settle(us, eu, ap, direction="both")
         assert [each["t"].values()[1] for each in (eu, us, ap)] == ["by eu", "by us", "by eu"]
         for each in (eu, us, ap):
             each.decide(t="approve")
@@ -188,7 +188,7 @@ def test_rival_updates_end_with_a_key_a_rejection_or_a_declaration(hosts, mend):
 def test_rival_updates_stay_held_if_one_is_sent_in_two_calls_and_after_a_rejoin(hosts):
     eu, us = hosts
     eu["t"].create(rows(0, 3)), settle(eu, us), update_at(eu, us)
-    eu.replicate(delete=False), eu.replicate(), us.replicate(), eu.replicate()
+    eu.replicate(delete=False), eu.replicate(delete=True), us.replicate(), eu.replicate()
     assert eu.held().keys() == us.held().keys() == {"t"}
     rejoin(us, keeps_tables=True), settle(us, eu)
     assert us.held().keys() == {"t"} and [each["t"].values()[1] for each in hosts] == ["by eu", "by us"]

@@ -47,7 +47,7 @@ def test_rejection_gives_back_edits_once_despite_a_receiving_call_and_a_kill(hos
     eu["t"].create(numbered(10), properties), eu.replicate(**LIMIT), us.replicate(**LIMIT)
     eu["t"].sql("INSERT INTO $t VALUES (10, 'new')"), eu.replicate(direction="receive")
     eu["t"].sql("TRUNCATE TABLE $t"), eu.replicate(direction="receive")
-    us["t"].sql("UPDATE $t SET v = 'us' WHERE id = 0"), us.replicate(**LIMIT), eu.replicate(**LIMIT)
+    us["t"].sql("UPDATE $t SET v = 'us' WHERE id = 0"), us.replicate(**LIMIT), eu.replicate(direction="both", **LIMIT)
     eu["t"].sql("INSERT INTO $t VALUES (11, 'new')", "INSERT OVERWRITE $t VALUES (12, 'bad')"), eu.replicate(**LIMIT)
     assert us.replicate(**LIMIT) == {}
     eu.decide(t="reject")

@@ -6,7 +6,7 @@ Each table is a case of its own. The tables of a test share their calls.
 import pytest
 
 from pfspark.lake.syncs import Syncs
-from tests.support.schemas import settle
+from tests.support.schemas import UNRESTRICTED, settle
 from tests.support.table_sync import FEED, forget_logs
 from tests.tables.test_rebuilds import KEYED, LIMIT, copy_all, letters, numbered, text_of
 
@@ -31,7 +31,7 @@ def test_call_that_may_not_send_a_rebuild_does_not_turn_it_into_edits(hosts, opt
     for site in us, eu:
         site.rebuild("replaced", letters("axy"), keeps_log=True), site["overwritten"].sql(f"INSERT OVERWRITE $t {letters('axy')}")
         site.replicate(**LIMIT, **options), site.replicate(**LIMIT, **options)
-    settle(eu, us, **LIMIT)
+    settle(eu, us, **LIMIT, **UNRESTRICTED)
     old = [(key, "old") for key in range(6)]
     assert [text_of(site[name]) for name in ("replaced", "overwritten") for site in hosts] == ["axy"] * 4
     assert [site[name].rows() for name in ("rejected", "rejected_overwrite") for site in hosts] == [old] * 4
@@ -73,7 +73,7 @@ def test_held_rebuild_outlasts_the_log(hosts, spark):
     for file in (eu["t"].path / "_delta_log").glob(f"{'0' * 19}[01].*"):
         file.unlink()
     forget_logs(spark)
-    assert (eu.replicate(**LIMIT), eu.held()) == ({}, {"t": ["the rebuilt table"]})
+    assert (eu.replicate(direction="both", **LIMIT), eu.held()) == ({}, {"t": ["the rebuilt table"]})
 
 
 def test_new_table_is_not_taken_for_the_one_whose_drop_is_approved(hosts):
@@ -92,7 +92,7 @@ def test_new_table_is_not_taken_for_the_one_whose_drop_is_approved(hosts):
     eu.decide(**dict.fromkeys(names, "approve")), eu.replicate()
     us.replicate(direction="receive")
     assert "cannot be verified yet" in us.lake.replicate(us.path, tables="replaced", verify=True)["replaced"]["problem"]
-    settle(us, eu)
+    settle(us, eu, direction="both")
     assert {name: text_of(eu[name]) for name in eu.contents()} == dict.fromkeys(names[:3], "enw")
     assert not (eu.problems or us.problems)
 

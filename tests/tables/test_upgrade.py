@@ -103,7 +103,7 @@ def test_schema_of_an_earlier_release_goes_on_and_follows_a_rebuild(spark, tmp_p
         assert us.replicate(exclude="products") == {"events": {"rows_sent": 1, "rows_removed": 1}}
         eu.sql("CREATE OR REPLACE TABLE $s.products USING delta AS SELECT sku, nullif(price, 45) AS price FROM $s.products")
         assert eu.replicate() == {"events": {"rows_written": 1}, "products": {"rows_sent": 2}}
-        assert us.replicate() == {"products": {"rows_written": 2, "rows_removed": 1}}
+        assert us.replicate(tables=["*", "products"]) == {"products": {"rows_written": 2, "rows_removed": 1}}
         assert eu.contents() == us.contents() == SETTLED | {"products": [["chair", None], ["desk", 110]]}
 
 

@@ -48,7 +48,7 @@ def test_rejection_undoes_only_the_listed_overwrite(hosts, properties):
     eu["rerun"].sql(f"INSERT OVERWRITE $t {numbered(1, 12)}"), eu["deleted_since"].sql("DELETE FROM $t WHERE id = 0")
     eu.replicate(tables="split", direction="send", **LIMIT), us.replicate()
     assert eu.replicate(tables="split", direction="receive", verify=True)["split"].keys() == {"checksum"}
-    eu.replicate(tables="split", direction="receive", max_delete=0), eu.replicate(**LIMIT), us.replicate()
+    eu.replicate(tables="split", direction="receive", max_delete=0), eu.replicate(direction="both", **LIMIT), us.replicate()
     assert us.contents() == {
         "rerun": sorted(((key, "old") for key in range(1, 12)), key=str),
         "edited_before_listing": [*before, (8, "later")],
@@ -185,7 +185,7 @@ def test_rows_that_a_receiving_call_writes_do_not_release_a_held_overwrite(hosts
     copy_all(eu, us)
     eu["t"].sql(f"INSERT OVERWRITE $t {numbered(0, 3)} UNION ALL VALUES (10, 'bad')"), eu.replicate(**LIMIT)
     us["t"].sql(f"INSERT INTO $t {numbered(20, 25)}"), us.replicate()
-    eu.replicate(direction="receive"), eu.replicate(**LIMIT), us.replicate()
+    eu.replicate(direction="receive"), eu.replicate(direction="both", **LIMIT), us.replicate()
     assert ([*eu.held()], len(us["t"].rows())) == (["t"], 15)
 
 

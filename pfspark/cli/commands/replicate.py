@@ -86,8 +86,8 @@ def replicate(
 ) -> None:  # fmt: skip
     """Receive from the other sites, replicate each Delta table of a schema, and send.
 
-    A call that omits an option does no more than this site's earlier calls did: a table that they have left out stays local until
-    --table names it. Exits with code 1 if a table has a problem, and with code 3 if --verify finds a difference.
+    --exclude, --no-delete and --direction hold until a later call lifts them with --table, --delete or another direction. Exits
+    with code 1 if a table has a problem, and with code 3 if --verify finds a difference.
     """
     from pfspark.storage import backlog
     from pfspark.sync.control import activity

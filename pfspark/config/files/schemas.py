@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
+import glob
+import json
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from functools import partial
 from typing import Annotated, Any
 
 from pydantic import Field
 
 from pfspark.config import policy
 from pfspark.config.files import values
-from pfspark.config.schema_specs import NO_ERASURE, SchemaSpec, TableSpec, name_of_folder
+from pfspark.config.schema_specs import HISTORY, NO_ERASURE, SchemaSpec, TableSpec, name_of_folder
+from pfspark.config.table_patterns import require_single_pattern, unqualified
 from pfspark.config.validation import ConfigModel, parsed_by, parsed_in_context
 from pfspark.errors import UsageError
 from pfspark.model.units import invalid_value, show_duration
@@ -20,10 +24,21 @@ def _names(value: object) -> tuple[str, ...]:
     return tuple(sorted(values.list_of(lambda each: values.non_blank(each).lower())(value)))
 
 
+def _patterns(value: object) -> tuple[str, ...]:
+    return () if value == [] else _names(value)
+
+
+def _columns(value: object) -> tuple[str, ...]:
+    """Parse one column or a list of them. A name with a comma needs the list, because `--key` reads that as several names."""
+    if isinstance(value, str) and "," in value:
+        raise invalid_value(value, f"a list, such as {json.dumps([each.strip() for each in value.split(',')][:2])}")
+    return _names(value)
+
+
 def _key(value: object) -> tuple[str, ...]:
     if value is True:
         raise invalid_value(value, "a column, a list of columns, or false for a table without a key")
-    return () if value is False else _names(value)
+    return () if value is False else _columns(value)
 
 
 def _erasure_limit(value: object) -> str:
@@ -44,7 +59,7 @@ class _Table(ConfigModel):
     key: Annotated[tuple[str, ...], parsed_by(_key)] | None = None
     sites: Sites | None = None
     writers: Sites | None = None
-    columns: Annotated[tuple[str, ...], parsed_by(_names)] | None = None
+    columns: Annotated[tuple[str, ...], parsed_by(_columns)] | None = None
 
 
 class _Schema(ConfigModel):
@@ -52,7 +67,8 @@ class _Schema(ConfigModel):
 
     sites: Sites | None = None
     writers: Sites | None = None
-    exclude: Annotated[tuple[str, ...], parsed_by(lambda value: () if value == [] else _names(value))] | None = None
+    exclude: Annotated[tuple[str, ...], parsed_by(_patterns)] | None = None
+    include: Annotated[tuple[str, ...], parsed_by(_patterns)] | None = None
     erase_within: Annotated[str, parsed_by(_erasure_limit)] | None = None
     tables: dict[str, Any] = Field(default_factory=dict)
 
@@ -65,19 +81,19 @@ def parse_schemas(entries: Mapping[str, Any], sites: Sequence[str]) -> dict[str,
 
 
 def _parse_schema(name: str, entry: object, sites: Sequence[str]) -> SchemaSpec:
-    def unqualified(table: str) -> str:
-        """Return a name or a pattern without the schema's name, which people write out of habit."""
-        return table.lower().rpartition(f"{name}{'/' if '/' in table else '.'}")[2]
-
+    bare = partial(unqualified, schema=name)
     with values.error_context(f"schemas.{name}"):
         schema, tables = _Schema.read(entry, sites), {}
-        for table, settings in _by_name(schema.tables, unqualified):
+        for table, settings in _by_name(schema.tables, bare):
             with values.error_context(f"tables.{table}"):
                 tables[table] = TableSpec(**_Table.read(settings, sites).specified())
-    exclude = schema.exclude and tuple(sorted({*map(unqualified, schema.exclude)}))
-    return SchemaSpec(
-        sites=schema.sites, writers=schema.writers, exclude=exclude, erase_within=schema.erase_within, tables=tables
-    )
+    exclude, include = (each and tuple(sorted({*map(bare, each)})) for each in (schema.exclude, schema.include))
+    spec = SchemaSpec(
+        sites=schema.sites, writers=schema.writers, exclude=exclude, include=include, erase_within=schema.erase_within,
+        tables=tables,
+    )  # fmt: skip
+    check_names(name, spec)
+    return spec
 
 
 def _by_name(entries: Mapping[str, Any], normalized: Callable[[str], str]) -> Iterator[tuple[str, Any]]:
@@ -88,6 +104,18 @@ def _by_name(entries: Mapping[str, Any], normalized: Callable[[str], str]) -> It
         if spellings.setdefault(name, written) != written:
             raise UsageError(f"{spellings[name]!r} and {written!r} are the same name. Declare it once.")
         yield name, entry
+
+
+def check_names(name: str, spec: SchemaSpec) -> None:
+    """Raise UsageError if a name or a pattern of a schema is unlikely to match the tables that its author means."""
+    with values.error_context(f"schemas.{name}"):
+        for pattern in (*(spec.exclude or ()), *(spec.include or ())):
+            require_single_pattern(pattern)
+        for table in (each for each in spec.tables if glob.has_magic(each) or "," in each or each != each.strip()):
+            raise UsageError(
+                f"The name {table!r} has a wildcard, a comma or an outer blank, but an entry is for one table. Declare each "
+                "table by its exact name."
+            )
 
 
 def check_schema(name: str, spec: SchemaSpec) -> None:
@@ -116,9 +144,9 @@ def _check_table(name: str, spec: TableSpec) -> None:
 
 def format_settings(spec: SchemaSpec | TableSpec) -> dict[str, Any]:
     """Return the settings of a table, or of a schema without its tables, in the syntax of a file."""
-    settings = spec.model_dump(mode="json", exclude_none=True, exclude={"tables", "revision"})
+    settings = spec.model_dump(mode="json", exclude_none=True, exclude={"tables", *HISTORY})
     if isinstance(spec, TableSpec) and spec.key is not None:
-        settings["key"] = [*spec.key] if len(spec.key) > 1 else next(iter(spec.key), False)
+        settings["key"] = [*spec.key] if len(spec.key) > 1 or "," in "".join(spec.key) else next(iter(spec.key), False)
     return settings
 
 

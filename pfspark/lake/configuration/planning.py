@@ -130,7 +130,7 @@ def plan(declared: OrganizationSpec, existing: OrganizationState, *, prune: bool
     in_service = {name for name, row in all_stores.items() if not row["retired"]}
     local = {*filter(existing.hosting.is_local, in_service)}
     sites = Sites(local, in_service - local)
-    schema_changes, schemas = plan_schemas(declared.schemas, existing.entry, sites, prune=prune, revision=place)
+    schema_changes, schemas = plan_schemas(declared.schemas, existing.entry, sites, prune=prune, nanos=place)
     today = at.replace(hour=0, minute=0, second=0, microsecond=0)
     changes, entry = _plan_organization(declared, existing, prune, today, specs_text(schemas))
     default_replicas = [

@@ -27,11 +27,11 @@ class Sites:
 
 
 def plan_schemas(
-    declared: Mapping[str, SchemaSpec], entry: Mapping[str, Any] | None, sites: Sites, *, prune: bool, revision: int
+    declared: Mapping[str, SchemaSpec], entry: Mapping[str, Any] | None, sites: Sites, *, prune: bool, nanos: int
 ) -> tuple[list[Change], dict[str, SchemaSpec]]:
     """Return the changes to the schemas of an organization's directory `entry`, and all its schemas after them.
 
-    A setting that the file omits stays unless `prune` is set. A schema that changes gets at least this `revision`. One that is
+    A setting that the file omits stays unless `prune` is set. `nanos` is the present time. A schema that is
     pruned keeps an empty declaration, whose revision supersedes the one that the other sites know.
 
     Raises:
@@ -49,7 +49,7 @@ def plan_schemas(
         after = wanted if prune else _merged(before, wanted)
         check_schema(name, after)
         is_same = name in existing and after.has_settings_of(before)
-        specs[name] = before if is_same else after.model_copy(update={"revision": max(revision, before.revision + 1)})
+        specs[name] = before if is_same else after.replacing(before, nanos)
         changes += _changes(name, before, after, declared.get(name), sites)
     return changes, specs
 
@@ -96,9 +96,9 @@ def _compare[Spec: (SchemaSpec, TableSpec)](
 def _recipient_effects(before: TableSpec, after: TableSpec, sites: Sites) -> Iterator[str]:
     old, new = sites.recipients(before), sites.recipients(after)
     if added := sorted(new - old):
-        yield f"rows start leaving this site for {', '.join(added)}"
+        yield f"rows start going to {', '.join(added)}"
     if removed := sorted(old - new):
-        yield f"no rows leave this site for {', '.join(removed)}"
+        yield f"no rows go to {', '.join(removed)}, which can still read those in this lake"
     if any(map(before.lists, sites.local)) and not any(map(after.lists, sites.local)):
         yield "this site gets no rows"
 
@@ -123,3 +123,5 @@ def _exclusion_effects(before: SchemaSpec, after: SchemaSpec) -> Iterator[str]:
         yield f"tables that match {', '.join(added)} stay at their sites, and leave all lakes"
     if removed := sorted(old - new):
         yield f"tables that match {', '.join(removed)} start leaving this site"
+    if included := sorted({*(after.include or ())} - {*(before.include or ())}):
+        yield f"new tables that match {', '.join(included)} leave this site without being named"

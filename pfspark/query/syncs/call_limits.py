@@ -5,42 +5,30 @@ People paste commands beside their scheduled job. See `sync.replicate.permission
 
 from __future__ import annotations
 
-import glob
-from collections.abc import Iterable
-from fnmatch import fnmatchcase
+from collections.abc import Collection
 from functools import reduce
-from operator import or_
+from operator import and_
 
 from pydantic import BaseModel
 
 from pfspark.config.schema_specs import SchemaSpec
+from pfspark.config.table_patterns import ALL_TABLES, exact_name, matches, matches_any, pattern_for
 from pfspark.model.constants import MAX_SYNC_DELETIONS
-
-ALL_TABLES = "*"
-
-
-def matches(name: str, pattern: str) -> bool:
-    """Return whether a lower-case name equals a glob pattern or matches it, ignoring the pattern's letter case."""
-    return name == pattern.lower() or fnmatchcase(name, pattern.lower())
-
-
-def matches_any(name: str, patterns: Iterable[str]) -> bool:
-    """Return whether a lower-case name `matches` one of some patterns."""
-    return any(matches(name, each) for each in patterns)
 
 
 class Grant(BaseModel, frozen=True):
-    """The most that any call has been allowed to do with some tables, up to the defaults. `direction` has its stored name."""
+    """What calls may do with some tables if they omit their options. `direction` has its stored name."""
 
     direction: str = "both"
     delete: bool = True
     max_delete: int = MAX_SYNC_DELETIONS
 
-    def __or__(self, other: Grant) -> Grant:
+    def __and__(self, other: Grant) -> Grant:
+        """Return the narrower of each option. Of two opposite directions, that is the one in which nothing leaves the site."""
         return Grant(
-            direction=self.direction if self.direction == other.direction else "both",
-            delete=self.delete or other.delete,
-            max_delete=max(self.max_delete, other.max_delete),
+            direction=min(self.direction, other.direction, key=("push", "pull", "both").index),
+            delete=self.delete and other.delete,
+            max_delete=min(self.max_delete, other.max_delete),
         )
 
     @property
@@ -52,12 +40,15 @@ class Grant(BaseModel, frozen=True):
 
 
 class CallLimits(BaseModel, frozen=True):
-    """What the calls for one schema at one site have had in common. Names and patterns are in lower case.
+    """The restrictions that are in force for one schema at one site. Names and patterns are in lower case.
 
     Attributes:
-        grants: The grant for each pattern of `--table`, with `ALL_TABLES` for the calls without one. Empty before the first call.
-        exclude: The patterns that any call has excluded.
+        grants: The grant for each pattern of `--table`, with `ALL_TABLES` for the calls without one, and for each table whose
+            grant differs from that of these patterns. Empty before the first call.
+        exclude: The patterns that a call has excluded, and none has lifted since.
         started: The tables that replicate although `exclude` matches them, or no pattern of `grants` does.
+        paused: The tables that had started when a call excluded them.
+        initial: The tables that existed when the schema began to keep something back, and may still start without being named.
         keys: The key that a call has last given each table.
         spec: What the site's file declares, which holds whatever a call says.
     """
@@ -65,29 +56,42 @@ class CallLimits(BaseModel, frozen=True):
     grants: dict[str, Grant] = {}
     exclude: list[str] = []
     started: list[str] = []
+    paused: list[str] = []
+    initial: list[str] = []
     keys: dict[str, tuple[str, ...]] = {}
     spec: SchemaSpec = SchemaSpec()
 
     def covers(self, name: str) -> bool:
-        """Return whether a table may replicate. Otherwise it is *local*."""
-        if self.spec.excludes(name):
+        """Return whether a table may replicate."""
+        if self.spec.excludes(name) or name in self.paused:
             return False
-        # Only a list of sites starts a table that calls have left out. Its key may be declared for the sake of other sites.
-        is_listed = name in self.spec.tables and self.spec.tables[name].sites is not None
-        is_selected = not self.grants or matches_any(name, self.grants)
-        return name in self.started or is_listed or (is_selected and not matches_any(name, self.exclude))
+        return name in self.started or (self.is_selected(name) and not matches_any(name, self.exclude))
+
+    def is_selected(self, name: str) -> bool:
+        """Return whether some call has had no `--table`, or one that matches a table."""
+        return not self.grants or matches_any(name, self.grants)
 
     def grant_for(self, name: str) -> Grant:
-        """Return what the calls that have covered a table were allowed to do or, if there were none, what any call was.
-
-        An excluded table that was started by its name has a grant of its own, because other patterns have not covered it.
-        """
-        if matches_any(name, self.exclude) and (own := self.grants.get(glob.escape(name))):
+        """Return a table's own grant, or else the narrowest of the patterns that match it or, if none does, of all."""
+        if own := self.grants.get(pattern_for(name)):
             return own
         covering = [each for pattern, each in self.grants.items() if matches(name, pattern)]
-        return reduce(or_, covering or [*self.grants.values()] or [Grant()])
+        return reduce(and_, covering or self.grants.values(), Grant())
+
+    def kept_names(self, sites: Collection[str]) -> set[str]:
+        """Return the tables that are kept from one of the `sites` by their exact names, wholly or in some columns.
+
+        Those that only a wildcard such as `tmp_*` excludes are not, because they are meant to replicate once they are renamed.
+        """
+        excluded = filter(None, map(exact_name, (*self.exclude, *(self.spec.exclude or ()))))
+        return {name for name in excluded if not self.covers(name)} | self.spec.limited_tables(sites)
+
+    def guarded_among(self, names: Collection[str], sites: Collection[str]) -> set[str]:
+        """Return the `kept_names`, and those of some `names` that are kept from a site together with their whole schema."""
+        return self.kept_names(sites) | {name for name in names if not all(map(self.spec.of(name).lists, sites))}
 
     @property
     def are_default(self) -> bool:
         """Whether they leave nothing out, and no file has declared anything."""
-        return not (self.exclude or self.spec.revision) and (not self.grants or self.grants.get(ALL_TABLES) == Grant())
+        allows_all = self.is_selected(ALL_TABLES) and all(each == Grant() for each in self.grants.values())
+        return allows_all and not (self.exclude or self.spec.revision)

@@ -197,12 +197,10 @@ class Call(BaseModel, frozen=True):
         unmatched: The patterns that matched no table.
         noted: The subjects of the warnings that are given only once.
         problems: The problems of the tables that have no health of their own, by the name of the table.
-        exclude: The patterns that the last call without `--table` has excluded, or None if an earlier release has made it.
-        local: The tables that the `CallLimits` or the files keep from replicating.
-        guarded_ids: The recent Delta IDs of each table that is excluded by name, or has its own sites or columns.
-        copies: The new tables that are not sent because they may be copies, each with the name of its limited original.
+        exclude: The patterns that it has excluded if it is of release 0.3.0, None if it is older, and otherwise none.
+        local: The tables that the `CallLimits` or the files keep from starting.
+        guarded_ids: The recent Delta IDs of each table that is kept from some site.
         unlisted: The tables that the file of some site keeps from this one, whether or not it has them.
-        included: The patterns that calls with `--table` have replicated all the same, each with the time of a recent one.
         restores: The restores after which the site has caught up, so that it knows its latest limits again.
     """
 
@@ -217,9 +215,7 @@ class Call(BaseModel, frozen=True):
     exclude: list[str] | None = None
     local: list[str] = []
     guarded_ids: dict[str, list[str]] = {}
-    copies: dict[str, str] = {}
     unlisted: list[str] = []
-    included: dict[str, datetime] = {}
     restores: Restores = Restores()
 
 
@@ -238,7 +234,7 @@ class Health(BaseModel, frozen=True):
         table: The facts of a table.
         parent: The ID of the sync of the schema that makes a table's passes. The lock and the run are then the schema's.
         call: The last sign of life of a schema's sync.
-        limits: What the calls of a schema's sync have had in common, unless a release before 0.4.0 has made them.
+        limits: The restrictions that a schema's calls have left in force, unless a release before 0.4.0 has made them.
         sweeps: What the sync of a schema or a single table has done to remove superseded rows from the lake.
         moved_from: The IDs that a schema's sync had before the schema was moved, while tables still have records there.
         is_uncreated: Whether a schema's sync has tried to create its tables, but has never found the schema.
@@ -273,6 +269,12 @@ class Health(BaseModel, frozen=True):
         """Return the health of a table with the run of its schema, or without any if that was forgotten."""
         names = {"lock_name", "run", "process", "can_reseed", "can_refill"}
         return self.model_copy(update=parent.model_dump(include=names) if parent else {"run": None, "process": None})
+
+    def excludes(self, name: str) -> bool:
+        """Return whether the calls of a schema's sync leave out a table, and report no problem about that."""
+        if self.call and name in self.call.unlisted:
+            return True
+        return self.limits is not None and not self.limits.covers(name) and not (self.call and name in self.call.problems)
 
     @property
     def held(self) -> int:

@@ -42,7 +42,7 @@ def records(snapshot: Snapshot, state: ReplicationState, org: str) -> list[JsonR
         of_schema = [each for each in statuses.get(health.parent, {}).get("problems", ()) if each["problem"] in _STOPPING]
         name = name_of(health) if names[name_of(health)] == 1 else plain_name(health.target)
         facts = {each: status.get(each) for each in _FACTS} | health.table.model_dump(include={"key", "local_columns"})
-        facts["limits"] = grant_of(health, by_id.get(health.parent or "")).options
+        facts["limits"] = _options_in_force(health, by_id.get(health.parent or ""))
         facts |= _declared(by_id.get(health.parent or ""), _last_part(plain_name(health.target)))
         found.append(_record(health, name, [*own, *status["problems"], *of_schema]) | facts)
     local = {(each.id, name) for each in syncs if each.call for name in each.call.local}
@@ -61,6 +61,13 @@ def name_of(health: Health) -> str:
 def grant_of(table: Health, schema: Health | None) -> Grant:
     """Return what a call for a table's schema may do with it if it has no options."""
     return schema.limits.grant_for(_last_part(plain_name(table.target))) if schema and schema.limits else Grant()
+
+
+def _options_in_force(table: Health, schema: Health | None) -> list[str]:
+    """Return the options of earlier calls that still restrict a table which has replicated."""
+    name = _last_part(plain_name(table.target))
+    is_paused = schema is not None and schema.limits is not None and name in schema.limits.paused
+    return [*([f"--exclude {name}"] if is_paused else []), *grant_of(table, schema).options]
 
 
 def find(snapshot: Snapshot, syncs: Sequence[Health], table: str) -> Health:

@@ -36,6 +36,7 @@ class Peer:
         unread_after: The round after which the peer's messages are unread.
         error: Why its messages cannot be pulled, with the next step.
         profile: The profile of its organization, or None if it is unreachable.
+        schemas: The schemas that its file declares, as its directory stores them.
         differences: The parts of its policy and directory that differ from this lake's.
         is_ahead: Whether the peer has read rounds that this lake has lost, so that new incarnations must start.
         knows_another_lake: Whether the peer has read another lake under this host's name.
@@ -59,6 +60,7 @@ class Peer:
     is_retired: bool = False
     is_postponed: bool = False
     profile: str | None = None
+    schemas: str | None = None
     outages: frozenset[str] = frozenset()
 
     @property
@@ -220,6 +222,7 @@ class PeerReader:
             position=Cursor(ledger.digests.get(1, ""), row.round, row.digest),
             their_record=cursors.peer_record(row.cursors, peer.org, hosts.local),
             profile=organizations[peer.org]["profile"],
+            schemas=organizations[peer.org].get("schemas"),
             differences=tuple(_differences(peer.org, entries, ledger.entries)) if entries else (),
         )
         return self._check_their_cursor(_check_our_cursor(peer, ledger.digests), hosts, ledger.digests, own)

@@ -94,6 +94,13 @@ class Options:
             return Allowed.NOTHING
         return Allowed.ROWS_AND_DELETIONS if self.delete else Allowed.ROWS
 
+    @property
+    def allowed_to_write(self) -> Allowed:
+        """What a pass over a table may write: nothing, rows, or rows and deletions."""
+        if not self.receives:
+            return Allowed.NOTHING
+        return Allowed.ROWS_AND_DELETIONS if self.delete else Allowed.ROWS
+
 
 def patterns(exclude: str | Iterable[str]) -> tuple[str, ...]:
     """Return one pattern or several as a tuple."""

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import logging
+from contextlib import suppress
 from functools import partial
 
 from pydantic import ValidationError
 
+from pfspark.config.schema_specs import SchemaSpec, specs_of
 from pfspark.errors import LakeError
 from pfspark.model.schemas import IMAP_MAPPING
 from pfspark.query.syncs import sync_health
@@ -38,6 +40,16 @@ def syncs_of_others(store: AnyStore, *, may_postpone: bool = False) -> dict[str,
         for name, syncs in found.items()
         if not (hosts and name in hosts.retired)
     }
+
+
+def declarations_of_peers(store: AnyStore) -> dict[str, dict[str, SchemaSpec]]:
+    """Return the schemas that the file of each other host's store now declares, if its lake can be read. This takes no query."""
+    runner, found = store.runner, dict[str, dict[str, SchemaSpec]]()
+    if hosts := runner.last_head().hosts.get(store.org):
+        for peer in (each for each in runner.recent_peers(store.org) if each.has_copies):
+            with suppress(LakeError):  # its own calls report that
+                found |= dict.fromkeys(hosts.stores_of(peer.host), specs_of({"schemas": peer.schemas}))
+    return found
 
 
 def _syncs_of_peer(store: AnyStore, peer: Peer, may_postpone: bool) -> list[Health] | None:

@@ -7,13 +7,15 @@
 | `permissions`, `stored_limits` | What a call may do with each table, given the earlier calls |
 | `declarations` | What the files of the sites declare: `site_files` combines them, and `replica_lists` carries that out |
 | `departures` | The end of a table's replication at a site that may no longer have it |
-| `disguised_tables` | Which new tables the user has meant to exclude |
+| `omissions` | The problems of the tables that only the limits leave out |
+| `new_tables`, `unnamed_changes` | Which tables wait until they are named, before and after they have a folder |
+| `kept_tables` | Which tables are kept from some site, by their Delta IDs |
 | `matching` | Which tables have which folders |
 | `member` | One table within a call: its recorded pass and its result |
+| `switches` | The pass that ends where a table's writers have changed |
 | `catch_up` | What a new or rejoined site still waits for |
 | `discovery` | The schema and its tables |
 | `claims` | Which schema may use a folder, and whether it has moved |
-| `exclusions` | Which tables a site's present calls leave out, for `tables wait` |
 | `missing_schema` | Whether an absent schema may have had tables |
 | `sweep`, `folder_sweep` | The removal of superseded rows from all folders, and from one |
 | `table_sweep` | The same for the folder of `sync_table` |
@@ -21,6 +23,7 @@
 | `results` | The result of a table |
 
 A *call* synchronizes each table of the schema once with the lake. The docstring of `pfspark.sync.table` defines the other shared
-terms. The *limits* are what a site's earlier calls have allowed, which holds for a call that omits its options. A table is
-*local* if the limits keep it from replicating. It is *unlisted* if the file of some site keeps it from this one.
+terms. The *limits* are the latest restrictions of a site's calls, which hold for a call that omits their options. A table is
+*local* if the limits keep it from starting, and *paused* if they stop it after that. It is *unlisted* if the file of some site
+keeps it from this one. It is *kept* if the limits name it exactly, and exclude it or give it fewer sites or a list of columns.
 """

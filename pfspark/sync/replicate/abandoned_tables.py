@@ -7,7 +7,6 @@ from collections.abc import Mapping
 from pfspark.query.syncs import sync_health
 from pfspark.query.syncs.sync_health import Health
 from pfspark.sync.control.other_sites import syncs_of_others
-from pfspark.sync.replicate.exclusions import is_excluded
 from pfspark.sync.store import AnyStore
 from pfspark.sync.table.change_sets.listing import Folder
 from pfspark.sync.table.remedies import Commands
@@ -33,4 +32,4 @@ def _replicates(sync: Health, name: str, folder: Folder) -> bool:
     """Return whether a sync replicates the table `name` in `folder`, either alone or in a schema that does not exclude it."""
     if sync.table:  # a table with a `parent` belongs to a schema, whose own health decides
         return not sync.parent and (sync.table.folder == folder.id or sync.folder.lower() == folder.path.lower())
-    return sync.folder.lower() == folder.path.rpartition("/")[0].lower() and not is_excluded(sync, name)
+    return sync.folder.lower() == folder.path.rpartition("/")[0].lower() and not sync.excludes(name)

@@ -25,18 +25,18 @@ from pfspark.sync.control.clock import ClockWarnings
 from pfspark.sync.control.exclusion import Renew
 from pfspark.sync.control.health import HealthRecorder, PendingHealth, forget, storable
 from pfspark.sync.control.options import Reports
-from pfspark.sync.replicate import claims, discovery, stored_limits
+from pfspark.sync.replicate import claims, discovery, kept_tables, stored_limits
 from pfspark.sync.replicate.call_result import CallResult
 from pfspark.sync.replicate.catch_up import UNKNOWN_TABLES, CatchUp
 from pfspark.sync.replicate.declarations import obey_files, require_agreement
-from pfspark.sync.replicate.disguised_tables import delta_ids, is_guarded, with_ids
-from pfspark.sync.replicate.exclusions import after_limited_call, after_whole_call
 from pfspark.sync.replicate.matching import find_members
 from pfspark.sync.replicate.member import GROUP, THREADS, Member, Outcome, Shared, make_pass, observe_all, verify_table
 from pfspark.sync.replicate.missing_keys import warn_about_missing_keys
+from pfspark.sync.replicate.omissions import find_omissions
 from pfspark.sync.replicate.request import SchemaRequest
 from pfspark.sync.replicate.results import table_result
 from pfspark.sync.replicate.schema_sweep import note_folders, sweep_after_call
+from pfspark.sync.store import SchemaFolders
 from pfspark.sync.table.checks.cross_check import CrossCheck
 from pfspark.sync.table.checks.next_pass import NotVerifiableError
 from pfspark.sync.table.checks.verification_log import record_verifications
@@ -64,7 +64,7 @@ def make_call(request: SchemaRequest, recorder: HealthRecorder, renew: Renew, re
         predecessors = claims.find_predecessors(
             site, request.schema, recorder.health, shared.known.values(), listed or (), request.commands
         )
-        permissions = stored_limits.find_permissions(request, shared, predecessors, folders, listed or ())
+        permissions = stored_limits.find_permissions(request, shared, predecessors, folders, listed)
         request = replace(request, permissions=permissions)
         catch_up = CatchUp(shared, folders, may_wait=options.wait)
         require_agreement(request, shared, listed or ())
@@ -72,8 +72,10 @@ def make_call(request: SchemaRequest, recorder: HealthRecorder, renew: Renew, re
             recorder.update(limits=permissions.limits, sweeps=note_folders(request, shared, folders, recorder.health.sweeps))
         request, folders = obey_files(request, shared, folders, listed, catch_up, result)
         names = {name.lower() for name in (*(listed or ()), *folders.by_table) if request.schema.can_have(name)}
-        result.omissions = _describe_omissions(request, names)
         members = find_members(request, listed, folders, shared, catch_up, pool, result)
+        omissions = find_omissions(request, names, recorder.health.call)
+        for name, problem in () if options.verify or options.is_repair else omissions.problems.items():
+            result.add_problem(name, problem)
         catch_up.check(request.selects)
         has_tables = bool(members or result.by_table)
         # Reserve the folder for this schema by recording a placeholder call. It is dated an hour back, so that it is replaced.
@@ -85,7 +87,7 @@ def make_call(request: SchemaRequest, recorder: HealthRecorder, renew: Renew, re
             reports.progress(done, len(members))
         _report_waits(request, catch_up, result, has_tables=has_tables)
         if not (options.verify or options.dry_run):
-            request = replace(request, permissions=request.permissions.without(result.declined))
+            request = _after_passes(request, members, result)
             limits = request.permissions.limits
             recorder.update(limits=limits)
             if not catch_up.after_restore:  # that would supersede the later declaration for which the site waits
@@ -100,25 +102,26 @@ def make_call(request: SchemaRequest, recorder: HealthRecorder, renew: Renew, re
     elif not (options.verify or options.is_repair or options.dry_run):
         left_out = _left_out(members, shared, result)
         unlisted, present = sorted(request.permissions.unlisted), {*map(str.lower, listed or ())}
-        local = sorted(name for name in names if not limits.covers(name) or (name in unlisted and name in present))
+        local = sorted({*omissions.local, *result.declined, *present.intersection(unlisted)})
         last_round = snapshot.row.round if options.receives else 0
         call = Call(
             at=datetime.now(UTC), round=last_round, left_out=left_out, local=local, unlisted=unlisted, noted=sorted(result.notes),
-            restores=catch_up.restores(covers_schema=not request.choices.tables),
+            restores=catch_up.restores(covers_schema=not request.choices.tables), exclude=[], name=request.schema.shown,
+            problems=_standing_problems(request, recorder.health.call, names, omissions.unexamined, result),
         )  # fmt: skip
         sweeps, has_swept = sweep_after_call(request, shared, folders, members, recorder.health.sweeps)
-        _give_sign_of_life(request, recorder, call, result, sweeps, catch_up.awaited, listed or ())
+        call = _call_to_record(request, recorder.health, call, result, sweeps, folders, listed or ())
+        recorder.record_pass(len(call.problems), call.problems, call=call, sweeps=sweeps, awaited=catch_up.awaited)
         result.add_sweeps(sweeps, has_edits=has_swept)
     result.by_table = dict(sorted(result.by_table.items()))
     return result
 
 
-def _describe_omissions(request: SchemaRequest, names: Collection[str]) -> str | None:
-    """Return a warning about what the limits of earlier calls keep this call from doing, or None if there is nothing."""
-    if not (omissions := request.permissions.describe_omissions(names)):
-        return None
-    remedy = "To end that, name the table with --table, or pass the wider option."
-    return f"Like the earlier calls for {request.schema.shown}, this one {' and '.join(omissions)}. {remedy} {request.see_tables}"
+def _after_passes(request: SchemaRequest, members: Sequence[Member], result: CallResult) -> SchemaRequest:
+    """Return the request with the limits to store: without the declined tables, and the initial ones that have had their turn."""
+    permissions = request.permissions.without(result.declined)
+    examined = {*result.decided, *map(str.lower, result.ignored), *(each.name for each in members)}
+    return replace(request, permissions=permissions.with_initial({*permissions.limits.initial} - examined))
 
 
 def _outcomes(
@@ -223,42 +226,46 @@ def _read_shared(request: SchemaRequest, snapshot: Snapshot, parent: Health, ren
     return Shared(site, parent, known, last_requests, PendingHealth(site.tables), ClockWarnings(), renew, cross_check)
 
 
-def _give_sign_of_life(
-    request: SchemaRequest, recorder: HealthRecorder, call: Call, result: CallResult, sweeps: Sweeps, awaited: list[str],
-    listed: Sequence[str],
-) -> None:  # fmt: skip
-    """Record in the schema's health that the call has run, with its problems and the skipped and `awaited` names.
+def _standing_problems(
+    request: SchemaRequest, last: Call | None, names: Collection[str], unexamined: Collection[str], result: CallResult
+) -> dict[str, str]:
+    """Return the call's problems, and those of the `last` one about tables that this one neither selects nor excludes.
 
-    So that idle calls do not commit each time, the last record stays unless it is an hour old, a skipped name or an unmatched
-    pattern is new, or the problems or exclusions have changed. Entries about tables that the call does not select are kept.
+    `names` are those of the schema, and `unexamined` those of `Omissions`.
     """
-    last, choices = recorder.health.call or Call(at=MIN_TIME, round=0), request.choices
-    # `ignored` are the skipped names, and `unmatched` the exclusions that match nothing. `SIGN_OF_LIFE` is one hour.
+    choices, permissions = request.choices, request.permissions
+
+    def stands(name: str) -> bool:
+        if name == UNKNOWN_TABLES or choices.selects(name) or choices.excludes(name) or name in permissions.unlisted:
+            return False
+        exists = name in names or not request.schema.can_have(name)
+        return exists and (permissions.limits.covers(name) or name in unexamined)
+
+    earlier = {name: each for name, each in last.problems.items() if stands(name)} if last else {}
+    return earlier | {name: storable(each) for name, each in result.problems.items()}
+
+
+def _call_to_record(
+    request: SchemaRequest, health: Health, call: Call, result: CallResult, sweeps: Sweeps, folders: SchemaFolders,
+    listed: Collection[str],
+) -> Call:  # fmt: skip
+    """Complete the record of a call, which `pfspark status` shows. `listed` has the names in the schema.
+
+    So that idle calls do not commit each time, the last record is returned instead unless it is an hour old, a skipped name or an
+    unmatched pattern is new, or something else that it says has changed.
+    """
+    last, choices = health.call or Call(at=MIN_TIME, round=0), request.choices
     ignored = {*result.ignored, *(each for each in last.ignored if not request.selects(each.lower()))}
-    # Keep the earlier problems of unselected tables. That of a name which cannot be a table here ends when a call excludes it.
-    examined = {UNKNOWN_TABLES, *last.unlisted, *call.unlisted}
-    problems = {name: each for name, each in last.problems.items() if not (request.selects(name) or name in examined)}
-    problems = {name: each for name, each in problems.items() if choices.tables or request.schema.can_have(name)}
-    problems |= {name: storable(each) for name, each in result.problems.items()}
     unmatched = {*result.unmatched, *(last.unmatched if choices.tables or not choices.exclude else ())}
+    limits, sites = request.permissions.limits, folders.limits.keys()
+    kept, guarded = limits.kept_names(sites), limits.guarded_among(folders.by_table, sites)
+    ids = kept_tables.known_ids(last, guarded, result.table_ids)
     is_recent = abs(call.at - last.at) < SIGN_OF_LIFE and ignored <= {*last.ignored} and unmatched <= {*last.unmatched}
-    changes: dict[str, object] = {
-        "name": request.schema.shown,
-        "ignored": sorted(ignored),
-        "unmatched": sorted(unmatched),
-        "problems": problems,
-    }
-    unstarted = {*map(str.lower, listed)} - result.table_ids.keys()
-    changes["copies"] = {name: each for name, each in last.copies.items() if name in unstarted} | result.copies
-    exclusions = (
-        after_limited_call(last, choices.tables, call.at) if choices.tables else after_whole_call(last, choices.exclude, call.at)
-    )
-    call = call.model_copy(update=changes | exclusions)
-    is_same = is_recent and problems == last.problems and sweeps == recorder.health.sweeps
-    is_same &= last.model_copy(update=exclusions) == last and call.copies == last.copies
-    is_same &= (call.local, call.unlisted, call.noted, call.restores) == (last.local, last.unlisted, last.noted, last.restores)
-    ids = {name: each for name, each in with_ids(last.guarded_ids, result.table_ids).items() if is_guarded(request, name)}
-    if not (is_same := is_same and ids == last.guarded_ids):
-        local = {name.lower(): name for name in listed if name.lower() in call.local and is_guarded(request, name.lower())}
-        call = call.model_copy(update={"guarded_ids": with_ids(ids, delta_ids(request, local))})
-    recorder.record_pass(len(problems), problems, call=last if is_same else call, sweeps=sweeps, awaited=awaited)
+    compared = {"problems", "local", "unlisted", "noted", "restores"}
+    is_same = call.model_dump(include=compared) == last.model_dump(include=compared) and last.exclude == call.exclude
+    has_new_limits = not kept <= request.permissions.earlier.kept_names(sites)
+    if is_recent and is_same and sweeps == health.sweeps and ids == last.guarded_ids and not has_new_limits:
+        return last
+    unread = [name for name in listed if name.lower() in kept and name.lower() not in result.table_ids]
+    ids = kept_tables.known_ids(last, guarded, result.table_ids | kept_tables.read_ids(request, unread))
+    return call.model_copy(update={"ignored": sorted(ignored), "unmatched": sorted(unmatched), "guarded_ids": ids})

@@ -22,12 +22,11 @@ class CallResult:
         unmatched: The warning about each pattern of `exclude` that matches no name.
         notes: The warnings that only one call gives, each by a subject that stays the same while it applies.
         problems: The problems of the tables that have no health of their own.
-        copies: The original of each new table that is not sent because it may be a copy.
+        decided: The new tables that may no longer start unnamed, because of their columns.
         table_ids: The Delta ID of each table that has been read.
         verified: The outcome of each verification by the ID of the table's sync.
-        declined: The tables that must stay local from now on: a first pass was rejected, or an excluded table was renamed.
+        declined: The tables that must stay local from now on, because their first pass was rejected.
         keyless: The tables that have just started to replicate without a key, although no user has chosen that.
-        omissions: The message about what only the limits of earlier calls have kept this one from doing, if anything.
         has_edits: Whether the call has submitted any edit to the lake, which must then be sent to the other sites.
     """
 
@@ -36,12 +35,11 @@ class CallResult:
     unmatched: dict[str, str] = field(default_factory=dict)
     notes: dict[str, str] = field(default_factory=dict)
     problems: dict[str, str] = field(default_factory=dict)
-    copies: dict[str, str] = field(default_factory=dict)
+    decided: set[str] = field(default_factory=set)
     table_ids: dict[str, str] = field(default_factory=dict)
     verified: dict[str, Verification | PfsparkError] = field(default_factory=dict)
     declined: list[str] = field(default_factory=list)
     keyless: list[Request] = field(default_factory=list)
-    omissions: str | None = None
     has_edits: bool = False
 
     def add_problem(self, name: str, problem: str) -> None:

@@ -37,7 +37,7 @@ def find_predecessors(
     # Only a schema's health has a `call`. Its `moved_from` lists the former locations that an earlier call has accepted.
     others = [each for each in syncs if each.call and each.id != own.id and each.folder.lower() == site.root_path.lower()]
     for other in (each for each in others if each.id not in own.moved_from):
-        if not has_moved(site, schema, [each for each in syncs if each.parent == other.id], names):
+        if not _has_moved(site, schema, [each for each in syncs if each.parent == other.id], names):
             raise RefusedError(
                 f"Schema {schema.shown} has the same name as {plain_name(other.target)}, which this lake already replicates "
                 f"through {site.root_path}. Nothing was changed. If that schema is no longer replicated, "
@@ -54,7 +54,12 @@ def _free_folder(path: str, syncs: Collection[Health]) -> str:
     return next(f"{path}_{number}" for number in count(2) if f"{path}_{number}".lower() not in used)
 
 
-def has_moved(site: Site, schema: Schema, tables: Collection[Health], names: Collection[str]) -> bool:
+def is_same_schema(site: Site, schema: Schema, other: Health, syncs: Collection[Health], names: Collection[str]) -> bool:
+    """Return whether the `other` of a store's `syncs` is that of this schema, under its present name or a former one."""
+    return other.target == schema.target or _has_moved(site, schema, [each for each in syncs if each.parent == other.id], names)
+
+
+def _has_moved(site: Site, schema: Schema, tables: Collection[Health], names: Collection[str]) -> bool:
     """Return whether another recorded schema is in fact this one, before it was moved or renamed.
 
     That requires that at least one of its `tables` is now found in this schema, and that none remains as a separate table at the

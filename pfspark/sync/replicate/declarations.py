@@ -4,16 +4,16 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator
 from dataclasses import replace
-from difflib import get_close_matches
 
-from pfspark.config.schema_specs import name_of_folder
-from pfspark.errors import RefusedError
+from pfspark.config.files.schemas import check_names
+from pfspark.config.schema_specs import SchemaSpec, name_of_folder
+from pfspark.config.table_patterns import matches
+from pfspark.errors import RefusedError, UsageError
 from pfspark.model.units import did_you_mean
-from pfspark.query.syncs.call_limits import matches
+from pfspark.sync.control.other_sites import declarations_of_peers
 from pfspark.sync.replicate import claims, departures, replica_lists
 from pfspark.sync.replicate.call_result import CallResult
 from pfspark.sync.replicate.catch_up import CatchUp
-from pfspark.sync.replicate.disguised_tables import SIMILARITY
 from pfspark.sync.replicate.member import Shared
 from pfspark.sync.replicate.request import SchemaRequest
 from pfspark.sync.replicate.site_files import SiteFiles
@@ -21,7 +21,8 @@ from pfspark.sync.store import SchemaFolders
 
 
 def require_agreement(request: SchemaRequest, shared: Shared, listed: Collection[str]) -> None:
-    """Raise RefusedError if the file declares another key than the call, or seems to declare the schema under another name."""
+    """Raise RefusedError if the file declares another key than the call, has invalid names, or has the schema's former name."""
+    _require_valid_names(request)
     _require_own_declaration(request, shared, listed)
     _require_declared_keys(request)
 
@@ -51,33 +52,33 @@ def obey_files(
     return request, folders
 
 
+def _require_valid_names(request: SchemaRequest) -> None:
+    """Raise RefusedError if an earlier release has stored a name that limits no table, such as one with a wildcard."""
+    try:
+        check_names(request.declared_name, request.spec)
+    except UsageError as error:
+        raise RefusedError(
+            f"Schema {request.schema.shown} was not replicated, because its declaration is invalid. {error} Apply the corrected "
+            f"file with --prune. To print the present one, {request.commands.of_lake('show')}."
+        ) from error
+
+
 def _require_own_declaration(request: SchemaRequest, shared: Shared, listed: Collection[str]) -> None:
-    """Raise RefusedError if the schema is undeclared, but another declaration seems to be meant for it.
+    """Raise RefusedError if the schema is undeclared, but has been replicated through a folder that is declared.
 
     All its tables and columns would otherwise go to all sites, which cannot be undone.
     """
-    declared = [name for name, spec in sorted(request.site.declared_schemas().items()) if not spec.is_empty]
-    for name in declared if request.spec.is_empty else ():
-        if cause := _reason_to_mean(request, shared, name, listed):
+    if shared.of_tables or not request.spec.is_empty:
+        return
+    declared = {name for name, spec in request.site.declared_schemas().items() if not spec.is_empty}
+    for former in (each for each in shared.known.values() if each.call and name_of_folder(each.folder) in declared):
+        if claims.is_same_schema(request.site, request.schema, former, shared.known.values(), listed):
             raise RefusedError(
-                f"Schema {request.schema.shown} was not replicated, because the organization's file declares [schemas.{name}], "
-                f"{cause}, and no [schemas.{request.declared_name}]. Declare that too, for example with its sites, or pass the "
-                f"--folder that is declared. To print the file, {request.commands.of_lake('show')}."
+                f"Schema {request.schema.shown} was not replicated, because the organization's file declares "
+                f"[schemas.{name_of_folder(former.folder)}], under which it has been replicated, and no "
+                f"[schemas.{request.declared_name}]. Declare that too, for example with its sites, or pass the --folder that is "
+                f"declared. To print the file, {request.commands.of_lake('show')}."
             )
-
-
-def _reason_to_mean(request: SchemaRequest, shared: Shared, name: str, listed: Collection[str]) -> str | None:
-    """Return a clause about why the declaration with this name seems to be meant for the call's schema, or None."""
-    syncs = [each for each in shared.known.values() if each.call and name_of_folder(each.folder) == name]
-    if not syncs:
-        written = name.replace("/", ".").rpartition(".")[2]  # people also write the catalog or the directory before the name
-        is_similar = get_close_matches(written, {request.declared_name, request.schema.name}, cutoff=SIMILARITY)
-        return "which resembles it" if is_similar else None
-    for former in () if shared.of_tables else syncs:
-        tables = [each for each in shared.known.values() if each.parent == former.id]
-        if former.target == request.schema.target or claims.has_moved(request.site, request.schema, tables, listed):
-            return "under which it has been replicated"
-    return None
 
 
 def _require_declared_keys(request: SchemaRequest) -> None:
@@ -95,7 +96,11 @@ def _require_declared_keys(request: SchemaRequest) -> None:
 def _doubts(request: SchemaRequest, files: SiteFiles, names: Collection[str]) -> Iterator[tuple[str, str]]:
     """Yield the subject and the text of a warning for each sign that a file is not what its user thinks."""
     schema, show = request.schema.shown, request.commands.of_lake("show")
+    # A site tells the others its declaration with its next call, so its lake may have a later one.
+    current = declarations_of_peers(request.site) if files.disagreeing() else {}
     for site in files.disagreeing():
+        if site in current and current[site].get(request.declared_name, SchemaSpec()).has_settings_of(request.spec):
+            continue
         subject = f"file {site} {files.limits[site].spec.revision} {request.spec.revision}"
         text = f"The file of site {site} declares schema {schema} differently. Apply the same file at all sites."
         yield subject, f"{text} To print this site's, {show}."
@@ -103,7 +108,6 @@ def _doubts(request: SchemaRequest, files: SiteFiles, names: Collection[str]) ->
         text = f"No table of {schema} matches the pattern {pattern}, which the file excludes.{did_you_mean(pattern, names)}"
         yield f"unmatched {pattern}", f"{text} To print the file, {show}."
     undeclared = [each for each in names if each not in request.spec.tables]
-    for name in (each for each in request.spec.tables if each not in names):
-        for similar in get_close_matches(name, undeclared, 1, SIMILARITY):
-            text = f"The file declares the table {name}, which {schema} does not have. Did you mean {similar}?"
-            yield f"unknown {name}", f"{text} To print the file, {show}."
+    for name in (each for each in request.spec.tables if undeclared and each not in names):
+        text = f"The file declares the table {name}, which {schema} does not have.{did_you_mean(name, undeclared)}"
+        yield f"unknown {name}", f"{text} To print the file, {show}."

@@ -13,7 +13,7 @@ from urllib.parse import unquote
 from pyspark.errors import PySparkException
 from pyspark.sql import SparkSession
 
-from pfspark.config import presence
+from pfspark.config import presence, table_patterns
 from pfspark.errors import LakeError, UsageError
 from pfspark.model.paths import escape_name
 from pfspark.model.schemas import OPTIONAL_TABLES, TABLES
@@ -72,7 +72,7 @@ class Schema:
 
     def unqualified(self, pattern: str) -> str:
         """Return a pattern in lower case, and without any name of this schema before it, as in `sales.salaries`."""
-        return pattern.lower().rpartition(f"{self.name}{'/' if '/' in pattern else '.'}")[2]
+        return table_patterns.unqualified(pattern, self.name)
 
     def can_have(self, name: str) -> bool:
         """Return whether a table of this name can be created in the schema. The name must not be reserved, hidden or a path."""

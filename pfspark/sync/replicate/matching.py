@@ -2,30 +2,30 @@
 
 from __future__ import annotations
 
-import glob
 import logging
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from difflib import get_close_matches
 
+from pfspark.config.table_patterns import matches, pattern_for
 from pfspark.errors import PfsparkError
 from pfspark.model.units import did_you_mean
-from pfspark.query.syncs.call_limits import matches
-from pfspark.query.syncs.sync_health import Call
-from pfspark.sync.replicate import discovery
+from pfspark.sync.replicate import discovery, kept_tables
 from pfspark.sync.replicate.call_result import CallResult
 from pfspark.sync.replicate.catch_up import CatchUp
-from pfspark.sync.replicate.disguised_tables import Originals, former_names, is_guarded, misspelled_exclusions
 from pfspark.sync.replicate.member import Member, Shared
 from pfspark.sync.replicate.missing_schema import may_have_existed
+from pfspark.sync.replicate.new_tables import Admission, NewTable
 from pfspark.sync.replicate.permissions import describe_writers
 from pfspark.sync.replicate.replica_lists import publish_declaration, read_files, report_older_sites
 from pfspark.sync.replicate.request import SchemaRequest
 from pfspark.sync.replicate.results import table_result
+from pfspark.sync.replicate.unnamed_changes import UnnamedTable
 from pfspark.sync.store import SchemaFolders, TableFolder
 from pfspark.sync.table.delta.names import NotDeltaError
 from pfspark.sync.table.delta.view import TableView
-from pfspark.sync.table.remedies import completing_errors
+from pfspark.sync.table.notices import kept_back
+from pfspark.sync.table.remedies import as_problem, completing_errors
 from pfspark.sync.table.request import Request
 from pfspark.sync.table.table_sync import reporting_failures
 
@@ -46,7 +46,7 @@ def find_members(
     only be unmounted.
     """
     site, schema, options = request.site, request.schema, request.options
-    names, last = {name.lower() for name in (*(listed or ()), *all_folders.by_table)}, shared.parent.call
+    names = {name.lower() for name in (*(listed or ()), *all_folders.by_table)}
     result.unmatched, folders = _unmatched_exclusions(request, names), _selected(request, all_folders.by_table)
     if listed is None and not (options.refill or options.reset) and may_have_existed(shared):
         for name in folders:
@@ -65,23 +65,15 @@ def find_members(
     receives = any(options.refill or request.permissions.of(name).options.receives for name in folders)
     if listed is None and receives and not (options.dry_run or options.verify):
         discovery.create_schema(site.tables.spark, schema)
-    permissions = {name: request.permissions.of(name) for name in local if name not in folders}
-    without_folder = [name for name, each in permissions.items() if each.options.sends or not each.is_writer]
-    without_folder = _without_misspelled(request, without_folder, names, last, result)
-    guarded_ids = former_names(request, last)
-    originals = Originals(request, all_folders.limits.keys(), shared.of_tables, listed or (), last.copies if last else {})
-    row_counts = pool.map(lambda name: _examine(request, local[name], guarded_ids, originals, result), without_folder)
-    new = {name: rows for name, rows in zip(without_folder, row_counts, strict=True) if rows is not None}
-    for name in [name for name in new if not permissions[name].is_writer]:
-        del new[name]
-        remedy = f"Create it there. To keep it local, {request.commands.repeat('--exclude', glob.escape(name))}"
-        cause = f"it has not arrived from another site, and {describe_writers(permissions[name].spec)}"
-        result.add_problem(name, request.problem(name, cause, remedy))
-    if _add_folders(request, new, all_folders, shared, catch_up, result):
+    kept_by_id = kept_tables.by_id(shared.parent, request, shared.known.values(), all_folders.limits.keys())
+    admission = Admission(request, shared, all_folders, listed or (), kept_by_id)
+    new = _new_tables(request, {name: each for name, each in local.items() if name not in folders}, pool, result)
+    admitted = {name: new[name].rows for name in admission.admit(new, result)}
+    if _add_folders(request, admitted, all_folders, shared, catch_up, result):
         folders, result.has_edits = _selected(request, site.read_folders().by_table), True
     # A directory that was dropped keeps the letter case under which it has records.
     earlier = {name.lower(): name for name in (schema.name_in(each.target) for each in shared.of_tables)}
-    return [*_members(request, folders, earlier | local, guarded_ids, result)]
+    return [*_members(request, folders, earlier | local, admission, result)]
 
 
 def _selected(request: SchemaRequest, folders: Mapping[str, TableFolder]) -> dict[str, TableFolder]:
@@ -170,53 +162,40 @@ def _unmatched_exclusions(request: SchemaRequest, names: Iterable[str]) -> dict[
     return warnings
 
 
-def _without_misspelled(
-    request: SchemaRequest, new: Sequence[str], names: Collection[str], last: Call | None, result: CallResult
-) -> list[str]:
-    """Return the `new` tables, except those whose name an exclusion or the file seems to misspell.
+def _new_tables(
+    request: SchemaRequest, names: Mapping[str, str], pool: ThreadPoolExecutor, result: CallResult
+) -> dict[str, NewTable]:
+    """Return the Delta tables among some names without a folder that this call could send. `names` has their spellings.
 
-    Each of the latter gets a problem in `result` instead of being sent, until a call names it with --table or excludes it.
+    The others are reported in `result`, unless the call itself has chosen to only receive.
     """
-    unnamed = [name for name in new if not request.permissions.names_exactly(name)]
-    patterns = [each.lower() for each in (*request.options.exclude, *(last.unmatched if last else ()))]
-    misspelled = misspelled_exclusions(sorted({*map(request.schema.unqualified, patterns)}), unnamed, names)
-    for name, pattern in misspelled.items():
-        start, exclude = request.commands_for(name).repeat(), request.commands.repeat("--exclude", glob.escape(name))
-        cause = f"it was not sent, because the excluded name {pattern} resembles it, and matches no table"
-        result.add_problem(name, request.problem(name, cause, f"To replicate it, {start}. To exclude it, {exclude}"))
-    in_file = misspelled_exclusions([*(request.spec.exclude or ()), *map(glob.escape, request.spec.tables)], unnamed, names)
-    for name, pattern in in_file.items():
-        cause = f"it was not sent, because the name {pattern} in the organization's file resembles it, and matches no table"
-        remedy = f"Correct the file, and apply it with --prune. If it is right, {request.commands_for(name).repeat()}"
-        result.add_problem(name, request.problem(name, cause, remedy))
-    return [name for name in new if name not in (*misspelled, *in_file)]
+    permissions = {name: request.permissions.of(name) for name in names}
+    wanted = [name for name, each in permissions.items() if request.options.sends or not each.is_writer]
+    new = {}
+    for name, table in zip(wanted, pool.map(lambda name: _examine(request, names[name], result), wanted), strict=True):
+        permission = permissions[name]
+        if table and not permission.is_writer:
+            remedy = f"Create it there. To keep it local, {request.commands.repeat('--exclude', pattern_for(name))}"
+            cause = f"it has not arrived from another site, and {describe_writers(permission.spec)}"
+            result.add_problem(name, request.problem(name, cause, remedy))
+        elif table and not permission.options.sends:
+            notice = kept_back("it was not sent", request.commands_for(name), request.options)
+            result.add_problem(name, as_problem(request.schema.show(name), notice.text))
+        elif table:
+            new[name] = table
+    return new
 
 
-def _examine(
-    request: SchemaRequest, name: str, guarded: Mapping[str, str], originals: Originals, result: CallResult
-) -> int | None:
-    """Check whether a name in the schema that has no folder yet is a Delta table that can be replicated.
-
-    If so, return its row count in a dry run, and 0 otherwise. If not, or if it cannot be read, note the reason in `result` and
-    return None. `guarded` maps the Delta IDs of excluded or restricted tables to their former names. Such a table stays local
-    after a rename, unless the call names it.
-    """
+def _examine(request: SchemaRequest, name: str, result: CallResult) -> NewTable | None:
+    """Open a name in the schema that has no folder yet. If it is no Delta table or cannot be read, note that in `result`."""
     shown = request.schema.show(name)
     try:
-        with completing_errors(shown, request.commands_for(name.lower())), reporting_failures(f"Table {shown} cannot be read"):
+        with completing_errors(shown, request.commands), reporting_failures(f"Table {shown} cannot be read"):
             try:
-                if (table := TableView.find(request.site.tables.spark, request.schema.table(name))) is None:
-                    result.ignored[name] = "It is not a Delta table."
-                elif table.detail.id in guarded and not request.permissions.names_exactly(name.lower()):
-                    former = guarded[table.detail.id]
-                    kind = "restricted" if request.permissions.limits.covers(former) else "excluded"
-                    result.ignored[name] = f"It is the {kind} table {former}. To start it, name it with --table."
-                    result.declined.append(name.lower())
-                elif not request.permissions.names_exactly(name.lower()) and (original := originals.of(name.lower(), table)):
-                    result.copies[name.lower()] = original
-                    result.add_problem(name.lower(), _copy_problem(request, name, original))
-                else:
-                    return table.count_rows() if request.options.dry_run else 0
+                if table := TableView.find(request.site.tables.spark, request.schema.table(name)):
+                    rows = table.count_rows() if request.options.dry_run else 0
+                    return NewTable(table.detail.id, frozenset(map(str.lower, table.column_names)), rows)
+                result.ignored[name] = "It is not a Delta table."
             except NotDeltaError as error:
                 result.ignored[name] = str(error)
     except PfsparkError as error:
@@ -224,28 +203,19 @@ def _examine(
     return None
 
 
-def _copy_problem(request: SchemaRequest, name: str, original: str) -> str:
-    send, exclude = request.commands_for(name.lower()).repeat(), request.commands.repeat("--exclude", glob.escape(name.lower()))
-    cause = f"it was not sent, because it may be a copy of {original}, whose sites or columns the file limits"
-    return request.problem(name, cause, f"Declare it too. To send it whole, {send}. To exclude it, {exclude}")
-
-
 def _members(
-    request: SchemaRequest, folders: Mapping[str, TableFolder], local: Mapping[str, str], guarded: Mapping[str, str],
+    request: SchemaRequest, folders: Mapping[str, TableFolder], local: Mapping[str, str], admission: Admission,
     result: CallResult,
 ) -> Iterator[Member]:  # fmt: skip
     """Yield a `Member` for each folder of which this site has a replica, unless its table already has a result.
 
-    A table whose name is reserved here is reported as a problem instead. `local` maps lower-case names to their spelling here,
-    and `guarded` Delta IDs to the names under which they are guarded.
+    A table whose name is reserved here is reported as a problem instead. `local` maps lower-case names to their spelling here.
     """
-    # An excluded table may take a replicated one's name, which is how people swap in a table that they have staged.
-    restricted = {id: name for id, name in guarded.items() if request.permissions.limits.covers(name)}
     for name, each in sorted(folders.items()):
         if name in result.by_table or each.folder is None:
             continue
         if not request.schema.can_have(name):
-            remedy = f"Leave it out of all your calls. For one, {request.commands.repeat('--exclude', glob.escape(name))}"
+            remedy = f"Leave it out of all your calls. For one, {request.commands.repeat('--exclude', pattern_for(name))}"
             result.add_problem(name, request.problem(name, "another site has it, but its name is reserved here", remedy))
             continue
         permission = request.permissions.of(name)
@@ -260,14 +230,14 @@ def _members(
             each.store, table, permission.key, permission.options, permission.usual, request.commands_for(name),
             is_full=request.options.verify, is_policy_exempt=request.is_policy_exempt, is_keyless=permission.is_keyless,
             inherits_access=True, is_writer=permission.is_writer, has_one_writer=permission.spec.has_one_writer,
+            stray_periods=request.spec.stray_periods(name, request.site.name), asked=permission.within_file(request.options),
         )  # fmt: skip
-        is_meant = request.choices.names_exactly(name) or is_guarded(request, name)
-        yield Member(
-            name,
-            of_table,
-            each.folder,
-            each.creator,
-            each.superseded_of(request.site.name),
-            permission.spec.key,
-            {} if is_meant else restricted,
-        )
+        unnamed = None if request.choices.names_exactly(name) else _unnamed(request, name, admission)
+        superseded = each.superseded_of(request.site.name)
+        yield Member(name, of_table, each.folder, each.creator, superseded, permission.spec.key, unnamed)
+
+
+def _unnamed(request: SchemaRequest, name: str, admission: Admission) -> UnnamedTable:
+    would_wait = bool(admission.kept_names) and not request.permissions.is_named(name)
+    exclusion = request.commands.repeat("--exclude", pattern_for(name))
+    return UnnamedTable(request.spec.of(name), admission.kept_by_id, would_wait, exclusion)

@@ -26,7 +26,9 @@ from pfspark.sync.control.holds import Holds
 from pfspark.sync.control.options import Options, Reports
 from pfspark.sync.control.requests import AdminRequest
 from pfspark.sync.control.supervision import RecordedPasses
+from pfspark.sync.replicate import switches
 from pfspark.sync.replicate.results import TableResult, table_result
+from pfspark.sync.replicate.unnamed_changes import UnnamedTable
 from pfspark.sync.store import Site
 from pfspark.sync.table.attempt import Attempt, UneditedCopy
 from pfspark.sync.table.change_sets import generations
@@ -39,7 +41,7 @@ from pfspark.sync.table.delta.view import TableView
 from pfspark.sync.table.life import Action
 from pfspark.sync.table.life.observation import Observation, Progress, is_behind, observe, observe_table, position_of
 from pfspark.sync.table.life.ruling import rule_on_table
-from pfspark.sync.table.notices import Kind, Notice, PassLog
+from pfspark.sync.table.notices import Kind, Notice, PassLog, kept_back
 from pfspark.sync.table.remedies import as_problem
 from pfspark.sync.table.request import Request
 from pfspark.sync.table.state import moves
@@ -72,7 +74,7 @@ class Member:
         creator: The store that has created the folder.
         superseded: The IDs of the folders that this store has created for it although another store had created one.
         declared_key: The key that the site's file gives it, if any.
-        restricted_ids: The Delta IDs of the tables that must not take its name, each with the name under which it is limited.
+        unnamed: What decides whether it waits to be named, or None if the call names it.
         observed: What `observe_all` has read of the table and its folder, or None if the pass must read them itself.
     """
 
@@ -82,7 +84,7 @@ class Member:
     creator: str
     superseded: Sequence[str]
     declared_key: tuple[str, ...] | None
-    restricted_ids: Mapping[str, str]
+    unnamed: UnnamedTable | None
     observed: Observation | None = None
 
     @property
@@ -229,8 +231,7 @@ def make_pass(member: Member, shared: Shared) -> Outcome:
     """
     request, logs, notices = member.request, list[PassLog](), list[str]()
     if member.observed and _is_absent(member.observed):
-        logger.info("Table %s does not exist here, and this call cannot create it.", request.name.shown)
-        return Outcome(None)
+        return _not_created(request, member.observed)
     # The healths that link this table to other folders, which its present one has superseded.
     former = [each for each in shared.of_tables if each.target == request.name.sql and each.id != member.sync_id]
     if request.options.refill and former and member.sync_id not in shared.known:
@@ -244,17 +245,20 @@ def make_pass(member: Member, shared: Shared) -> Outcome:
         logs.append(log := PassLog(request.store.root_path, reports, recorder.health.table, ignored=Kind.RETIREMENT))
         with explaining_failures(request, "replicated"), request.store.new_pass(), logging_progress(f"replicating {shown}"):
             attempt = Attempt.first(request, options, _unedited_copy(request, former))
+            supervisor = Supervisor(log, renew, holds, shared.clock_warnings)
             observed = (
                 replace(member.observed, attempt=attempt)
                 if is_first and member.observed
                 else observe(attempt, request.store.current())
             )
-            if notice := _renamed_from_restricted(member, observed):
+            switch = switches.version_at_switch(observed, holds)
+            may_send = request.is_writer or switch is not None
+            if may_send and member.unnamed and (notice := member.unnamed.find_wait(observed)):
                 log.report(notice)
             elif member.creator != request.store.name and _must_wait_for_first_rows(observed):
                 log.report(_waiting_for_first_rows(member))
-            else:
-                run_pass(attempt, Supervisor(log, renew, holds, shared.clock_warnings), observed)
+            elif current := observed if switch is None else switches.pass_until(switch, observed, supervisor):
+                run_pass(attempt, supervisor, current)
             log.report(*_other_key(member, log.facts))
             log.facts = log.facts and shared.cross_check.check(holds.health, log.facts, member.folder, request.commands)
         return log
@@ -323,6 +327,15 @@ def _is_absent(observed: Observation) -> bool:
     return not (observed.table or observed.records.states or can_create)
 
 
+def _not_created(request: Request, observed: Observation) -> Outcome:
+    """Return the outcome for a table that `_is_absent`. It is a problem if an earlier call's direction is the cause."""
+    if observed.listing.all_sets and request.asked and request.asked.receives:
+        notice = kept_back("it was not created", request.commands, request.asked)
+        return Outcome(table_result(problem=as_problem(request.name.shown, notice.text)), is_recorded=False)
+    logger.info("Table %s does not exist here, and this call cannot create it.", request.name.shown)
+    return Outcome(None)
+
+
 def _must_wait_for_first_rows(observed: Observation) -> bool:
     """Return whether a table must wait, because no rows have arrived yet in a folder that another site created.
 
@@ -342,17 +355,6 @@ def _waiting_for_first_rows(member: Member) -> Notice:
         "Keep replicating there. Starting without them can bring deleted rows back, and doubles the equal rows of a table "
         f"without a key. If site {member.creator} will send none, {member.request.commands.repeat('--no-wait')}",
     )
-
-
-def _renamed_from_restricted(member: Member, observed: Observation) -> Notice | None:
-    """Return a notice if a table that has its own sites or columns has just taken the name of one that has not."""
-    table, state = observed.table, observed.state
-    if not (table and (former := member.restricted_ids.get(table.detail.id))) or (
-        state and state.table.table_id == table.detail.id
-    ):
-        return None
-    cause = f"it was not sent, because it is the former table {former}, whose sites or columns the file limits"
-    return Notice(cause, f"Declare the same for its new name. To send it whole, {member.request.commands.repeat()}")
 
 
 def _other_key(member: Member, facts: TableFacts | None) -> Iterator[Notice]:

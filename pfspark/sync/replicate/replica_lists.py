@@ -103,7 +103,8 @@ def _to_remove(files: SiteFiles, name: str, folder: TableFolder, *, is_used: boo
     """
     allowed = files.allowed(name)
     removed = {each for each in folder.listed if each in files.limits and files.may_remove(name, each)}
-    if not is_used and not (files.site in allowed and files.limits[files.site].covers(name)):
+    own = files.limits[files.site]
+    if not is_used and not (files.site in allowed and (own.covers(name) or name in own.paused)):
         removed |= folder.listed & {files.site}
     return frozenset(removed if (folder.listed - removed) & allowed else ())
 

@@ -68,7 +68,9 @@ class SchemaRequest:
     def commands_for(self, name: str) -> Commands:
         """Return the builder of the commands that messages suggest, narrowed to one table. `name` is in lower case."""
         permission = self.permissions.of(name)
-        return replace(self.commands, table=name, key=permission.key, options=permission.options, usual=permission.usual)
+        # An option in a command would hold for later calls, so none repeats what the file declares.
+        key = permission.key if permission.spec.key is None else None
+        return replace(self.commands, table=name, key=key, options=permission.in_force, usual=permission.usual)
 
     def problem(self, name: str, cause: str, remedy: str) -> str:
         """Return the message for a table that is skipped. `cause` and `remedy` are clauses, which it joins into sentences."""

@@ -23,7 +23,6 @@ from pfspark.sync.control.supervision import delegate_reset, keep_watching
 from pfspark.sync.control.watch import Outcome, Rounds
 from pfspark.sync.replicate.call import make_call
 from pfspark.sync.replicate.call_result import CallResult
-from pfspark.sync.replicate.permissions import after_call
 from pfspark.sync.replicate.request import SchemaRequest
 from pfspark.sync.replicate.results import CHANGES, TableResult, table_result
 from pfspark.sync.replicate.stored_limits import OtherFolderError
@@ -101,8 +100,6 @@ def _call_once(
             # Keep the right to run the lake's rounds until `release_writer` below.
             rounds.run(flush=True, keeps_writer=True)
         result = _recorded_call(request, recorder, renew, reports)
-        if result.omissions:
-            logger.warning("%s", result.omissions)
         if runs_rounds and result.has_edits:
             rounds.run(flush=True)
     finally:
@@ -140,8 +137,8 @@ def _delegate(request: SchemaRequest, health: Health, reports: Reports) -> dict[
     That process holds the lock, so this one could not make the repair. Return None if this process must do the work: nobody is
     watching, or a reseed names a key, which a request to the watcher cannot express.
     """
-    limits, results, notices = after_call(health.limits or CallLimits(), request.choices, ()), {}, list[str]()
-    request = replace(request, permissions=replace(request.permissions, limits=limits))
+    results, notices = {}, list[str]()
+    request = replace(request, permissions=request.permissions.following(health.limits or CallLimits(), ()))
     selected = {name: each.store for name, each in request.site.read_folders().by_table.items() if request.selects(name)}
     if not selected or (request.options.reseed and not selected.keys().isdisjoint(request.choices.keys)):
         return None
@@ -181,7 +178,6 @@ class _WatchedSchema:
         self._request, self._recorder, self._on_pass, self.lock_name = request, recorder, on_pass, request.schema.target
         self._renew: Renew = lambda: None
         self._next_call = 0.0
-        self._omissions: str | None = None
 
     def with_renewal(self, renew: Renew) -> _WatchedSchema:
         """Set the function with which later calls extend the lock on the schema, and return this object."""
@@ -204,9 +200,6 @@ class _WatchedSchema:
         is_idle = not any(any(each[name] for name in CHANGES) for each in result.by_table.values())
         # Idle calls take at most half of the time, however many tables there are.
         self._next_call = time.monotonic() + max(MIN_PAUSE_S, time.monotonic() - began if is_idle else 0)
-        if result.omissions not in (None, self._omissions):
-            logger.warning("%s", result.omissions)
-        self._omissions = result.omissions
         for name, each in result.by_table.items():
             if each["problem"]:
                 reports.left_out(name, each["problem"])

@@ -6,25 +6,28 @@ outlasts `syncs forget`. A release before 0.4.0 has stored no limits, so they ar
 
 from __future__ import annotations
 
-import glob
 import logging
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import replace
 from datetime import datetime
+from functools import reduce
 from itertools import product
+from operator import and_
 from typing import NamedTuple
 
 from pydantic import ValidationError
 
 from pfspark.config.schema_specs import SchemaSpec
+from pfspark.config.table_patterns import ALL_TABLES, exact_name, matches_any, pattern_for
 from pfspark.errors import PfsparkError, RefusedError
-from pfspark.query.syncs.call_limits import ALL_TABLES, CallLimits, Grant, matches_any
+from pfspark.query.syncs.call_limits import CallLimits, Grant
 from pfspark.query.syncs.sync_health import Call, Health
 from pfspark.spark.execution.evaluator import Evaluator
 from pfspark.storage.rounds.cursors import to_micros
 from pfspark.sync.records import digest
+from pfspark.sync.replicate import claims
 from pfspark.sync.replicate.member import Shared
-from pfspark.sync.replicate.permissions import Permissions, after_call
+from pfspark.sync.replicate.permissions import Permissions
 from pfspark.sync.replicate.request import SchemaRequest
 from pfspark.sync.store import SchemaFolders
 from pfspark.sync.table.delta.names import NotDeltaError
@@ -47,11 +50,11 @@ class _InFolder(CallLimits, frozen=True):
 
 
 def find_permissions(
-    request: SchemaRequest, shared: Shared, predecessors: Sequence[Health], folders: SchemaFolders, listed: Sequence[str]
+    request: SchemaRequest, shared: Shared, predecessors: Sequence[Health], folders: SchemaFolders, listed: Sequence[str] | None
 ) -> Permissions:
     """Return what a call may do, given its options and the limits that the schema's health and its folder have stored.
 
-    `predecessors` are the schema's former locations, and `listed` has the names in the schema.
+    `predecessors` are the schema's former locations, and `listed` has the names in the schema, if it exists.
     """
     schemas = [shared.parent, *predecessors]
     of_tables = (each for each in shared.known.values() if each.parent in {one.id for one in schemas})
@@ -60,19 +63,22 @@ def find_permissions(
     tables = {request.schema.name_in(each.target).lower(): each for each in ordered}
     replicated = {name for name, each in tables.items() if each.table and each.table.passed_at}
     in_folders = [*map(_parsed, folders.limits.get(request.site.name, ()))]
-    recorded = [each.limits or _derived(request, each.call, tables, listed) for each in schemas if each.limits or each.call]
-    # The first limits supply the grants. A site without tables may have rejoined, and made calls before the folder's limits
-    # arrived. Those calls must not widen them, so the folder's limits then come first.
-    found = [*recorded, *in_folders] if tables else [*in_folders, *recorded]
+    recorded = [each.limits or _derived(request, each.call, tables, listed or ()) for each in schemas if each.limits or each.call]
+    found = [*recorded, *in_folders]
     if not (tables or in_folders):
-        found += _of_other_folders(request, shared, is_new=not recorded)
+        found += _of_other_folders(request, shared, listed or (), is_new=not recorded)
     # A lake that was restored has an outdated declaration, but gets the later one back with the folder.
-    spec = _latest(
-        [request.site.declared_schemas().get(request.declared_name, SchemaSpec()), *(each.spec for each in in_folders)]
-    )
-    limits = after_call(_merged(found).model_copy(update={"spec": spec}), request.permissions.choices, replicated)
+    declared = request.site.declared_schemas().get(request.declared_name, SchemaSpec())
+    spec = declared.continuing(_latest(each.spec for each in in_folders))
+    earlier, sites = _merged(found), folders.limits.keys()
+    permissions = request.permissions.following(earlier.model_copy(update={"spec": spec}), replicated)
+    initial = {*map(str.lower, listed or ())} - folders.by_table.keys()
+    initial = {name for name in initial if not (spec.excludes(name) or matches_any(name, permissions.limits.exclude))}
+    for each in (each for each in found if each.kept_names(sites)):  # then this is not the first call that keeps something back
+        initial &= {*each.initial}
     failed = {name for name, each in tables.items() if any(one.error for one in each.passes.values())}
-    return replace(request.permissions, limits=limits, keyed=replicated | failed)
+    permissions = replace(permissions, earlier=earlier, failed=failed)
+    return permissions.with_initial(initial if permissions.limits.kept_names(sites) else ())
 
 
 def _latest(specs: Iterable[SchemaSpec]) -> SchemaSpec:
@@ -81,28 +87,38 @@ def _latest(specs: Iterable[SchemaSpec]) -> SchemaSpec:
 
 def of_all_sites(folders: SchemaFolders) -> dict[str, CallLimits]:
     """Return the limits that each store in service has stored in the schema's folder, or the defaults if it has stored none."""
-    parsed = {store: [*map(_parsed, texts)] for store, texts in folders.limits.items()}
-    return {
-        store: _merged(found).model_copy(update={"spec": _latest(each.spec for each in found)}) for store, found in parsed.items()
-    }
+    return {store: _merged([*map(_parsed, texts)]) for store, texts in folders.limits.items()}
 
 
-def _of_other_folders(request: SchemaRequest, shared: Shared, *, is_new: bool) -> list[CallLimits]:
+def _of_other_folders(request: SchemaRequest, shared: Shared, listed: Collection[str], *, is_new: bool) -> list[CallLimits]:
     """Return the limits that the schema has had in other folders, if it `is_new` to this folder, and otherwise none.
 
     Raises:
-        OtherFolderError: If the call names no folder, and this lake has forgotten the one that its earlier calls have used.
+        OtherFolderError: If the call names no folder, and its default is not the one in which the schema has had limits.
     """
     site, target = request.site, request.schema.target
     stored = {path: _parsed(text) for path, text in site.limits_of_other_folders().items()}
     in_folders = {path: each for path, each in stored.items() if each.schema_id == digest(target)}
-    if in_folders and not request.names_folder:
+    syncs = shared.known.values()
+    others = (each for each in syncs if is_new and each.id != shared.parent.id and each.folder != site.root_path)
+    # The default folder of a schema changes with its name.
+    found = in_folders | {
+        each.folder: each.limits.model_copy(update={"initial": [*each.limits.initial, *_passed(request, shared, each)]})
+        for each in others
+        if each.limits and not each.limits.are_default and claims.is_same_schema(site, request.schema, each, syncs, listed)
+    }
+    if found and not request.names_folder:
         raise OtherFolderError(
-            f"Schema {request.schema.shown} was replicated through {' and '.join(in_folders)}, and this call names no --folder. "
-            f"Nothing was changed. To go on, {request.commands.retry('--folder', min(in_folders))}."
+            f"Schema {request.schema.shown} was replicated through {' and '.join(found)}, and this call names no --folder. "
+            f"Nothing was changed. To go on, {request.commands.retry('--folder', min(found))}."
         )
-    others = (each for each in shared.known.values() if each.target == target and each.id != shared.parent.id)
-    return [*(each.limits for each in others if each.limits), *in_folders.values()] if is_new else []
+    return [*found.values()] if is_new else []
+
+
+def _passed(request: SchemaRequest, shared: Shared, schema: Health) -> list[str]:
+    """Return the tables that have had a pass in another sync of the schema, and so need not be named again."""
+    tables = (each for each in shared.known.values() if each.parent == schema.id and each.table and each.table.passed_at)
+    return [request.schema.name_in(each.target).lower() for each in tables]
 
 
 def store_in_folder(request: SchemaRequest, limits: CallLimits, folders: SchemaFolders) -> bool:
@@ -111,10 +127,7 @@ def store_in_folder(request: SchemaRequest, limits: CallLimits, folders: SchemaF
     Nothing is stored if the folder has them already, or if it is the default folder and has never needed any limits.
     """
     site = request.site
-    stored = _InFolder(
-        grants=limits.grants, exclude=limits.exclude, started=limits.started, spec=limits.spec,
-        schema_id=digest(request.schema.target),
-    )  # fmt: skip
+    stored = _InFolder(**limits.model_dump(exclude={"keys"}), schema_id=digest(request.schema.target))
     text, is_usual_folder = stored.model_dump_json(exclude_defaults=True), site.root_path == request.schema.default_folder
     earlier = {*folders.limits.get(site.name, ())}
     if earlier == {text} or (limits.are_default and is_usual_folder and not earlier):
@@ -133,13 +146,27 @@ def _parsed(text: str) -> _InFolder:
 
 
 def _merged(found: Sequence[CallLimits]) -> CallLimits:
-    """Combine limits. The first supply the grants, and win where keys differ.
+    """Combine limits into the narrowest, because those of a restored or rejoined lake may lack the latest restrictions.
 
-    The excluded and the started tables of all are united, because a lake that was restored may lack the latest ones.
+    The first win where keys differ. The result has no `initial` tables.
     """
-    exclude, started = (sorted({name for each in found for name in getattr(each, field)}) for field in ("exclude", "started"))
+    exclude, started, paused = (
+        sorted({name for each in found for name in getattr(each, field)}) for field in ("exclude", "started", "paused")
+    )
     keys = {name: key for each in reversed(found) for name, key in each.keys.items()}
-    return CallLimits(grants=found[0].grants if found else {}, exclude=exclude, started=started, keys=keys)
+    grants, spec = _narrowest_grants([each for each in found if each.grants]), _latest(each.spec for each in found)
+    return CallLimits(grants=grants, exclude=exclude, started=started, paused=paused, keys=keys, spec=spec)
+
+
+def _narrowest_grants(found: Sequence[CallLimits]) -> dict[str, Grant]:
+    """Return the narrowest grant for each pattern that all limits select. If they share none, return those of the first."""
+    names = {pattern: exact_name(pattern) or pattern for each in found for pattern in each.grants}
+    shared = {
+        pattern: reduce(and_, (each.grants.get(pattern) or each.grant_for(name) for each in found))
+        for pattern, name in names.items()
+        if all(pattern in each.grants or each.is_selected(name) for each in found)
+    }
+    return shared or next((each.grants for each in found), {})
 
 
 def _derived(request: SchemaRequest, call: Call | None, tables: Mapping[str, Health], listed: Sequence[str]) -> CallLimits:
@@ -155,9 +182,9 @@ def _derived(request: SchemaRequest, call: Call | None, tables: Mapping[str, Hea
     left_out = [name.lower() for name in unknown if request.schema.can_have(name) and _existed_at(request, name, call.at)]
     # Only `--table` explains why a call that sends has left out a table which it has not excluded.
     is_limited = left_out and call.exclude is not None and (grant is None or grant.direction != "push")
-    patterns = [*map(glob.escape, tables)] if is_limited else [ALL_TABLES]
+    patterns = [*map(pattern_for, tables)] if is_limited else [ALL_TABLES]
     grants = dict.fromkeys(patterns, grant) if grant else {}
-    return CallLimits(grants=grants, exclude=exclude if is_limited and grant else [*exclude, *map(glob.escape, left_out)])
+    return CallLimits(grants=grants, exclude=exclude if is_limited and grant else [*exclude, *map(pattern_for, left_out)])
 
 
 def _existed_at(request: SchemaRequest, name: str, at: datetime) -> bool:

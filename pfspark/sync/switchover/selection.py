@@ -12,7 +12,6 @@ from pfspark.query.syncs.sync_health import Health, TableFacts, plain_name
 from pfspark.storage import locations
 from pfspark.storage.tables import Tables
 from pfspark.sync.replicate import discovery
-from pfspark.sync.replicate.exclusions import is_excluded
 
 logger = logging.getLogger(__name__)
 
@@ -38,7 +37,7 @@ def select_tables(lake: Tables, org: str, names: Sequence[str]) -> list[Health]:
         for name, health in _listed_tables(lake, schema) if schema.call else ():
             if (health.store, health.target) in known:
                 continue
-            if is_excluded(schema, name) and not names:
+            if schema.excludes(name) and not names:
                 excluded.append(table_overview.name_of(health))
             else:
                 known[health.store, health.target] = health

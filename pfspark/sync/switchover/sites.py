@@ -23,7 +23,6 @@ from pfspark.spark.execution.evaluator import Evaluator
 from pfspark.spark.scratch.checkpoint import Materializer
 from pfspark.storage.snapshot import Snapshot
 from pfspark.storage.tables import Tables
-from pfspark.sync.replicate.exclusions import is_excluded
 from pfspark.sync.table.state.pass_state import State
 from pfspark.sync.table.state.records import read_all_records
 
@@ -98,7 +97,7 @@ class LakeView:
             health,
             self._records[facts.pair].unsettled_states if facts else (),
             [*(self._problems(health) if health else ()), *(self._inherited_problems(schema, name) if schema else ())],
-            is_excluded=schema is not None and is_excluded(schema, name),
+            is_excluded=schema is not None and schema.excludes(name),
             spec=schema.limits.spec.of(name) if schema and schema.limits else TableSpec(),
             is_older_release=call.exclude is None if call else bool(facts and not facts.can_be_awaited),
         )

@@ -30,6 +30,7 @@ class Attempt:
         keeps_layout: Whether the table has refused to drop the parts of its layout that its source has dropped.
         unfit_expression: The refusal of an earlier attempt by a generated column, if this one is to make the column plain.
         unedited_copy: Set if the table is only a copy from a folder that this one has superseded.
+        last_version: The version of the table beyond which it does not look, or None for the latest. It then only sends.
     """
 
     request: Request
@@ -40,6 +41,7 @@ class Attempt:
     keeps_layout: bool = False
     unfit_expression: UnfitExpressionError | None = None
     unedited_copy: UneditedCopy | None = None
+    last_version: int | None = None
 
     @staticmethod
     def first(request: Request, options: Options | None = None, unedited_copy: UneditedCopy | None = None) -> Attempt:

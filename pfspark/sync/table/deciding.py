@@ -24,6 +24,7 @@ from pfspark.sync.table.comparing.lost_rows import find_damage
 from pfspark.sync.table.comparing.oversized_rows import leave_out_oversized_rows
 from pfspark.sync.table.comparing.replacement import Replacement, plan_replacement, review_replacement
 from pfspark.sync.table.comparing.reviews import Review, Write, standing_review, write_to_review
+from pfspark.sync.table.comparing.stray_edits import review_stray_edits
 from pfspark.sync.table.comparing.values import compose_rows
 from pfspark.sync.table.comparing.write_limits import leave_out_changes, leave_out_unfit_rows
 from pfspark.sync.table.delta import creation
@@ -31,7 +32,7 @@ from pfspark.sync.table.delta.layouts import Layout
 from pfspark.sync.table.life import Action, Change, interventions, key_choice, partition_times
 from pfspark.sync.table.life.observation import Observation
 from pfspark.sync.table.life.reseeding import enter_generation
-from pfspark.sync.table.life.ruling import Ruling, expects_deletions, rule_on_table
+from pfspark.sync.table.life.ruling import Ruling, is_mirrored, rule_on_table
 from pfspark.sync.table.planning.obstacles import find_obstacle, find_rollback, is_caught_up
 from pfspark.sync.table.planning.plan import Plan, has_work, make_plan
 from pfspark.sync.table.planning.situation import classify
@@ -119,7 +120,9 @@ def _for_decisions(plan: Plan, decisions: Decisions, holds: Holds) -> Task:
     Mass deletions are held, rows that the table cannot take are left out, and its constraints are checked.
     """
     observed = plan.observed
-    decisions, held = limit_deletions(decisions, _limit(plan, decisions, holds), holds)
+    if isinstance(reviewed := review_stray_edits(plan, decisions, holds), Review):
+        return partial(tasks.stop_write, plan, reviewed)
+    decisions, held = limit_deletions(reviewed, _limit(plan, reviewed, holds), holds)
     decisions, composed = compose_rows(leave_out_changes(decisions, only_appends=plan.only_appends))
     # There is an `outdated_table` if the whole table is to be overwritten with the replicated rows.
     replacement = plan_replacement(observed, decisions) if observed.outdated_table else None
@@ -146,7 +149,7 @@ def _limit(plan: Plan, decisions: Decisions, holds: Holds) -> Limit:
     observed, options = plan.observed, plan.observed.options
     last = observed.state.summary if observed.state else PassSummary()
     # A call without deletions may be the only one that sends, so it leaves them to another only if one has held them.
-    has_sender = expects_deletions(observed, holds) if options.delete else last.has_held_own_deletions
+    has_sender = is_mirrored(observed, holds) if options.delete else last.has_held_own_deletions
     return Limit(
         rows=options.limit,
         rebuild=observed.rebuild,

@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 from collections import Counter
+from dataclasses import replace
 from enum import StrEnum, auto
 from typing import NamedTuple
 
+from pfspark.query.syncs.call_limits import Grant
 from pfspark.query.syncs.sweeps import Sweeps
 from pfspark.query.syncs.sync_health import TableFacts
-from pfspark.sync.control.options import Counts, Reports
+from pfspark.sync.control.options import Counts, Options, Reports
+from pfspark.sync.table.remedies import Commands
 from pfspark.sync.tree.sync_pass import COUNTS
 
 
@@ -43,6 +46,19 @@ class Notice(NamedTuple):
     def text(self) -> str:
         """The cause and the remedy, without the last period."""
         return f"{self.cause}. {self.remedy}" if self.remedy else self.cause
+
+
+def kept_back(subject: str, commands: Commands, asked: Options, rows: int = 1) -> Notice:
+    """Return the notice that an option of an earlier call keeps something back, although the user has `asked` for more.
+
+    `subject` is the clause that says what, and `commands` has the options in force.
+    """
+    in_force, as_asked = (Grant(direction=each.direction, delete=each.delete).options for each in (commands.options, asked))
+    options = " ".join(each for each in in_force if each not in as_asked)
+    cause = f"{subject}, because an earlier call has had {options}, which holds until a call lifts it"
+    lifted = replace(commands.options, direction=asked.direction, delete=asked.delete)
+    lift = replace(commands, options=lifted, is_changed=True).repeat()
+    return Notice(cause, f"To keep it, pass it in every call. To lift it for this table, {lift}", rows)
 
 
 class PassLog:

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import glob
 import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
 
+from pfspark.config.table_patterns import pattern_for
 from pfspark.errors import OtherWriterError, PfsparkError, RefusedError
 from pfspark.model.command_lines import DECIDE, optional, run, run_sql
 from pfspark.query.syncs.call_limits import Grant
@@ -70,6 +70,10 @@ class Commands:
         command = run(*self.call, *table._table_arguments(), *self._limits(), *flags, "--lake", self.lake)
         return f"stop the watch and {command}" if self.options.watch and not is_beside_watch else command
 
+    def naming_table(self) -> str:
+        """Return the user's command for a table that must be named to go on. A watch would only repeat its own call."""
+        return replace(self, is_changed=True).repeat()
+
     def retry(self, *flags: str) -> str:
         """Return the user's command for this table, including one-off flags such as --reseed or --verify, plus `flags`."""
         chosen = optional(**{name: getattr(self.options, name) for name in ("reset", "reseed", "refill", "verify", "dry_run")})
@@ -126,7 +130,7 @@ class Commands:
         """Return the options that select the tables and give them keys. `replicate` names the table in these, unlike `sync`."""
         if self.table is None:
             return [*self.of_schema, *(["--no-key"] if self.key == () else optional(key=self.key))]
-        return ["--table", glob.escape(self.table), *key_options({self.table: self.key})]
+        return ["--table", pattern_for(self.table), *key_options({self.table: self.key})]
 
     def _limits(self) -> list[str]:
         """Return the options for the direction and the deletions, so that the command does exactly what this call may do.

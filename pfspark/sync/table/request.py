@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+from pfspark.config.schema_specs import Period
 from pfspark.query.syncs.call_limits import Grant
 from pfspark.query.syncs.sync_health import TableFacts
 from pfspark.sync.control.options import Options
@@ -23,7 +24,7 @@ class Request:
     Attributes:
         key: The key columns for a table that is new to its folder or rebuilt, in lower case and sorted. They are empty for a
             table without a key, and None if the user has omitted them.
-        usual: What the site's calls do with the table if they omit their options.
+        usual: The options that were in force for the table before this call.
         commands: The user's call as a command line, for the remedies in messages.
         is_full: Whether all rows are compared.
         is_policy_exempt: Whether the user has declared that no row filter or column mask applies to this session.
@@ -33,6 +34,8 @@ class Request:
         inherits_access: Whether the directory of a new copy gets the access of its parent, instead of being private.
         is_writer: Whether this site's file lets it send the table. Otherwise `options` only receive, whatever the call has said.
         has_one_writer: Whether that file names exactly one site that may send it.
+        stray_periods: When that file has not let this site send it. The edits of those times are *stray*.
+        asked: The options without the restrictions of earlier calls, or None if calls leave no restrictions.
     """
 
     store: Store
@@ -48,6 +51,14 @@ class Request:
     inherits_access: bool = False
     is_writer: bool = True
     has_one_writer: bool = False
+    stray_periods: tuple[Period, ...] = ()
+    asked: Options | None = None
+
+    @property
+    def is_only_writer(self) -> bool:
+        """Whether the file names this site, and no other, as the table's writer."""
+        is_former_writer = bool(self.stray_periods) and self.stray_periods[-1].end is None
+        return self.has_one_writer and not is_former_writer
 
     @property
     def pair(self) -> str:

@@ -148,7 +148,8 @@ def stop_write(plan: Plan, review: Review, supervisor: Supervisor) -> Next:
     if review.hold:
         log.report(review.hold)
         # Only a routine pass can still send. Any other would also record the incoming changes, which would end the hold.
-        return Next.ONLY_SENDING if plan.situation is Situation.ROUTINE and observed.options.sends else Next.NOTHING
+        may_send = plan.situation is Situation.ROUTINE and observed.options.sends and review.write is not Write.STRAY_EDITS
+        return Next.ONLY_SENDING if may_send else Next.NOTHING
     if review.write is not Write.FIRST_PASS:
         return Next.AFTER_REJECTION
     holds.of_merging().replace()  # with no entries, which ends the hold on the first pass
@@ -187,7 +188,7 @@ def exchange_rows(exchange: Exchange, supervisor: Supervisor) -> Next:
     if replacement:
         reporting.report_replacement(observed, replacement, log)
     elif observed.table and (discarded := decisions.inputs.discarded.estimated_rows):
-        cause = f"Undid the overwrite of table {observed.table.name.shown}"
+        cause = f"Undid the rejected changes of table {observed.table.name.shown}"
         reporting.report_discarded_rows(observed, observed.table, cause, discarded, log)
     if confirmed is None:
         return Next.FOLLOW_UP

@@ -13,7 +13,6 @@ from pfspark.sync.table.delta.details import CHANGE_FEED, COLUMN_MAPPING
 from pfspark.sync.table.delta.layouts import Layout
 from pfspark.sync.table.delta.names import TableName
 from pfspark.sync.table.delta.view import TableView
-from pfspark.sync.table.life import Action
 from pfspark.sync.table.planning.plan import Plan
 from pfspark.sync.table.rows import columns
 from pfspark.sync.table.state.parts import TablePosition
@@ -50,18 +49,6 @@ def advise_omission(name: TableName, part: str) -> None:
     """Warn that a table was replaced with another site's, but could not get one `part` of its definition, such as a property."""
     describe = run_sql(f"DESCRIBE DETAIL {name.sql}")
     logger.warning("Table %s was replaced without %s. Its rows are complete. To see what it has, %s.", name.shown, part, describe)
-
-
-def advise_local_values(plan: Plan, *, has_restored_rows: bool) -> None:
-    """Warn if a rejection has brought rows back without the values of their local columns, which only the history has."""
-    observed, table = plan.observed, plan.observed.written_table
-    is_rejection = has_restored_rows or (observed.action is Action.REFILL and not observed.options.refill)
-    if table and table.detail.local_columns and is_rejection and not table.is_unwritten:
-        logger.warning(
-            "The rows that have come back into table %s have the defaults of its local columns (%s). To find the version that "
-            "has their former values, %s.", table.name.shown, ", ".join(table.detail.local_columns),
-            run_sql(f"DESCRIBE HISTORY {table.name.sql}"),
-        )  # fmt: skip
 
 
 def advise_column_mapping(name: TableName, source: Layout) -> None:

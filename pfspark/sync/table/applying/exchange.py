@@ -18,14 +18,15 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from pfspark.rules.row_decisions import Situation
-from pfspark.sync.table.applying import altering, compaction
-from pfspark.sync.table.applying.advice import advise_feed, advise_identity, advise_local_values
+from pfspark.sync.table.applying import altering, compaction, returning_rows
+from pfspark.sync.table.applying.advice import advise_feed, advise_identity
 from pfspark.sync.table.applying.sending import send
 from pfspark.sync.table.applying.writing import discard_abandoned_write, finish_layout, prepare_creation, require_current, write
 from pfspark.sync.table.change_sets import rewriting
 from pfspark.sync.table.comparing.decisions import Decisions
 from pfspark.sync.table.comparing.deletion_limit import Held
 from pfspark.sync.table.comparing.replacement import Replacement
+from pfspark.sync.table.comparing.reviews import Write
 from pfspark.sync.table.planning.plan import Plan
 from pfspark.sync.table.rows.packed_rows import PackedRows
 from pfspark.sync.table.state.pass_state import State
@@ -67,11 +68,13 @@ def carry_out(exchange: Exchange, state: State, supervisor: Supervisor) -> State
     advise_identity(plan)
     # Decide now whether to compact the change sets after the write, because that can reset a counter in the state to store.
     due, state = compaction.schedule(observed, state, totals.sent)
+    former = returning_rows.find_former_rows(observed, decisions, replacement)
     supervisor.renew()
-    if (confirmed := write(plan, decisions, composed, replacement, state, log.reports)) is None:
+    confirmed = write(plan, decisions, composed, replacement, state, log.reports, former)
+    log.report(*returning_rows.describe_missing(observed, former))
+    if confirmed is None:
         return None
     supervisor.renew()
-    advise_local_values(plan, has_restored_rows=not decisions.inputs.restored.is_empty)
     if confirmed.layout.pending_layout:
         confirmed = finish_layout(observed, confirmed)
     if plan.alteration:
@@ -83,6 +86,6 @@ def carry_out(exchange: Exchange, state: State, supervisor: Supervisor) -> State
     observed.records.remove_obsolete(confirmed)
     supervisor.holds.replace(held.rows)
     # Any pass but a routine one merges both sides even if it only sends, so it ends a hold on merging the table.
-    if plan.situation is not Situation.ROUTINE:
+    if plan.situation is not Situation.ROUTINE or Write.STRAY_EDITS.is_held(supervisor.holds):
         supervisor.holds.of_merging().replace()
     return confirmed

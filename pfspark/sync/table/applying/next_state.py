@@ -9,8 +9,10 @@ from pfspark.rules.change_sets import START
 from pfspark.rules.row_decisions import Allowed, Wait
 from pfspark.sync.table.applying import removed_edits
 from pfspark.sync.table.applying.sending import has_change_set
+from pfspark.sync.table.change_sets.listing import latest_announcement
 from pfspark.sync.table.comparing.decisions import Decisions
 from pfspark.sync.table.comparing.deletion_limit import Held
+from pfspark.sync.table.delta.layouts import is_followed
 from pfspark.sync.table.life.observation import Observation, Rebuild
 from pfspark.sync.table.notices import Notice
 from pfspark.sync.table.planning.plan import Plan
@@ -97,7 +99,7 @@ def _layout_progress(plan: Plan) -> LayoutProgress:
         inherited=_inherited(plan),
         altering=last.layout.altering if last else {},
         is_copy=plan.is_copy,
-        has_unsent_layout=plan.unsent_layout != plan.new_layout if plan.observed.table else None,
+        has_unsent_layout=(plan.postpones_layout or plan.unsent_layout != plan.new_layout) if plan.observed.table else None,
     )
 
 
@@ -117,21 +119,33 @@ def _summary(plan: Plan, decisions: Decisions, held: Held, tally: Tally, notices
         blocked=totals.blocked,
         sends_deletions=has_sent_deletions or observed.options.allowed_to_send is Allowed.ROWS_AND_DELETIONS,
         known=decisions.known_rows + totals.shown_edits + totals.written,
+        unmet_requirement=_unmet_requirement(observed),
         notices=[Notice(each.text, rows=each.rows, kind=each.kind) for each in notices],  # in their stored form
     )
+
+
+def _unmet_requirement(observed: Observation) -> str:
+    """Return the notice for a table whose local columns would refuse new rows. It is stored whoever may write at present."""
+    if observed.table is None or (unmet := observed.table.local_requirement()) is None:
+        return ""
+    return Notice(f"it would refuse the new rows of other sites, because {unmet.cause}", unmet.remedy).text
 
 
 def _inherited(plan: Plan) -> dict[str, str] | None:
     """Return a digest of each part of the layout that the replicated table had when this table joined its generation.
 
     A later replacement uses them to tell the settings that came from the source from those that local users have made. They are
-    carried from state to state, and change only if the table follows an ALTER. They are None while the layout is unknown.
+    carried from state to state, and are None while the layout is unknown. What the source announces with ALTER statements counts
+    as inherited there too, so that it can follow another source later.
     """
     last, listing = plan.observed.state, plan.observed.listing
-    if last and last.layout.inherited is not None:
+    if last is None or last.layout.inherited is None:
+        layout = listing.layout or plan.new_layout
+        return layout.digests() if layout else None
+    latest = latest_announcement(listing.complete)
+    if (own := plan.new_layout or (latest.layout if latest and latest.writer == plan.writer.label else None)) is None:
         return last.layout.inherited
-    layout = listing.layout or plan.new_layout
-    return layout.digests() if layout else None
+    return {part: each for part, each in last.layout.inherited.items() if not is_followed(part)} | own.followed().digests()
 
 
 def _rows_before_hold(plan: Plan, held: Held, tally: Tally) -> dict[Wait, int]:

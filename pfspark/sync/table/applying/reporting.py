@@ -26,7 +26,7 @@ from pfspark.sync.table.delta.details import APPEND_ONLY
 from pfspark.sync.table.delta.view import TableView
 from pfspark.sync.table.life import Action
 from pfspark.sync.table.life.observation import Observation
-from pfspark.sync.table.notices import Kind, Notice, PassLog
+from pfspark.sync.table.notices import Kind, Notice, PassLog, kept_back
 from pfspark.sync.table.planning.plan import Plan
 from pfspark.sync.table.remedies import as_problem, keep_replicating
 from pfspark.sync.table.state.parts import FolderPosition
@@ -62,25 +62,48 @@ def standing_notices(plan: Plan, state: State | None) -> Iterator[Notice]:
     """Yield the notices that follow from the `state` and the folder alone, so that even an idle pass reports them."""
     if state:
         yield from _edits_of_receiver(plan.observed, state)
+        yield from _kept_back(plan, state)
+        yield from _unmet_requirement(plan.observed, state)
     yield from _folder_notices(plan)
     if state:
         yield from _missing_successors(plan, state.folder) if plan.may_write else ()
         yield from state.summary.notices if plan.may_write else state.summary.row_notices
 
 
+def _kept_back(plan: Plan, state: State) -> Iterator[Notice]:
+    """Yield a notice if changes wait because of an option that an earlier call has given, and this one omits."""
+    request, waiting = plan.observed.request, state.tally.waiting
+    if (asked := request.asked) is None or plan.observed.options.is_repair:
+        return
+    changes = 0
+    if asked.allowed_to_send is not request.options.allowed_to_send:
+        changes += waiting.get(Wait.SEND, 0) + len(state.table.unsent_columns)
+    if asked.allowed_to_write is not request.options.allowed_to_write:
+        unread = (max(1, each.versions) for each in plan.arrivals.ready if each.follows(state.folder.cursors))
+        changes += waiting.get(Wait.WRITE, 0) + sum(unread)
+    if changes:
+        yield kept_back(f"it has {counted(changes, 'waiting change')}", request.commands, asked, changes)
+
+
+def _unmet_requirement(observed: Observation, state: State) -> Iterator[Notice]:
+    """Yield the stored notice about local columns that would refuse new rows, as soon as another site may send some."""
+    request = observed.request
+    has_other_writers = not request.is_only_writer and observed.listing.folder.replicas - {request.store.name}
+    if state.summary.unmet_requirement and has_other_writers and observed.options.receives:
+        yield Notice(state.summary.unmet_requirement)
+
+
 def _edits_of_receiver(observed: Observation, state: State) -> Iterator[Notice]:
     """Yield a notice if users have changed a table that this site may not write, or has only ever received."""
     request, edits = observed.request, state.tally.waiting.get(Wait.SEND)
-    writers = (*state.folder.cursors, *(state.folder.generation.seen if state.folder.generation else ()))
-    has_sent = request.store.name in map(generations.store_of, writers)
     if not edits or observed.options.sends:
         return
     changed, refill = f"users have changed {counted(edits, 'row')} here", request.commands.repeat("--refill")
     if not request.is_writer:
         cause = f"{changed}, but this site is not one of its writers, so their changes go nowhere"
-        remedy = "To send them, apply a file that lists this site among the writers. To print the present one"
+        remedy = "To send them, apply a file that lists this site among the writers, and approve them. To print the present one"
         yield Notice(cause, f"To discard them, {refill}. {remedy}, {request.commands.of_lake('show')}", edits, Kind.EDITED_COPY)
-    elif not has_sent:
+    elif not state.folder.has_sent(request.store.name):
         cause, send = f"{changed}, but this site has only ever received it", request.commands.sending_all().repeat()
         yield Notice(cause, f"To discard their changes, {refill}. To send them, {send}", edits, Kind.EDITED_COPY)
 

@@ -19,6 +19,7 @@ from pfspark.sync.table.delta import layouts
 from pfspark.sync.table.delta.undo import restore_statements
 from pfspark.sync.table.life.observation import Observation
 from pfspark.sync.table.notices import PassLog
+from pfspark.sync.table.planning import layout_source
 from pfspark.sync.table.planning.plan import Plan
 from pfspark.sync.table.rows.sizing import is_bulk
 from pfspark.sync.table.state.pass_state import State
@@ -68,6 +69,7 @@ def send(plan: Plan, decisions: Decisions, held: Held, state: State, log: PassLo
         generation=generation,
         held=_held_deletions(observed, held),
         layout=plan.new_layout,
+        term=layout_source.next_term(observed) if plan.new_layout else 0,
         former_layout=former_layout.digests() if former_layout else None,
         overwrite=overwrite,
         rows=decisions.implied_rows,

@@ -22,6 +22,7 @@ from pfspark.sync.table.comparing.replacement import Replacement
 from pfspark.sync.table.comparing.values import rows_to_write
 from pfspark.sync.table.delta import layout_changes, schema_changes
 from pfspark.sync.table.delta.creation import create_filled
+from pfspark.sync.table.delta.former_rows import FormerRows
 from pfspark.sync.table.delta.layouts import Layout
 from pfspark.sync.table.delta.view import TableView
 from pfspark.sync.table.delta.write_errors import TableChangedError
@@ -75,13 +76,15 @@ def confirm_interrupted_write(observed: Observation) -> None:
 
 
 def write(
-    plan: Plan, decisions: Decisions, composed: PackedRows | None, replacement: Replacement | None, state: State, reports: Reports
-) -> State | None:
+    plan: Plan, decisions: Decisions, composed: PackedRows | None, replacement: Replacement | None, state: State,
+    reports: Reports, former: FormerRows,
+) -> State | None:  # fmt: skip
     """Apply the other sites' changes to the table, and store the records and the new `state`.
 
     The table first gets any columns that it lacks. If no row is to change, only the records are stored. Otherwise they are stored
     as intended, the rows are written in one commit, and that commit is checked and confirmed. With a `replacement`, the whole
-    table is overwritten. `composed` has the values of rows that were looked up in earlier changes.
+    table is overwritten. `composed` has the values of rows that were looked up in earlier changes, and `former` the local
+    values of those that come back.
 
     Returns:
         The state that then counts, or None if the write was not as intended, so that another pass must follow.
@@ -115,7 +118,7 @@ def write(
     tag = CommitNote.after(state, observed.written_table.commit.version if observed.written_table else -1).following(marker)
     rewritten = observed.tally.rows if totals.overwritten or totals.removed else 0
     rows, per_file = rows_to_write(decisions, composed), rows_per_file(decisions.inputs.reader.sizes(), rewritten)
-    writes = Writes(rows, amount, plan.columns.schema, plan.columns.key, tag, decisions.inputs.keys, per_file)
+    writes = Writes(rows, amount, plan.columns.schema, plan.columns.key, tag, decisions.inputs.keys, per_file, former.rows)
     if table and replacement:
         expected = replacement.comparison.checksum if replacement.comparison else None
         table.overwrite(writes, current=replacement.current, wanted=replacement.wanted, expected=expected)

@@ -313,12 +313,13 @@ def _withdrawn_above(manifest: Manifest, cursors: Mapping[str, int]) -> list[int
 def latest_announcement(manifests: Iterable[Manifest]) -> Manifest | None:
     """Return the change set whose layout a new copy gets, or None if none has a layout.
 
-    The newest generation wins, then the store whose writers' labels sort last, and then the latest commit. So all sites agree.
+    The newest generation wins, then the highest term, then the store whose writers' labels sort last, and then the latest commit.
+    So all sites agree.
     """
     last = {each.writer: each for each in sorted(manifests, key=lambda each: each.number) if each.layout}
     return max(
         last.values(),
-        key=lambda each: (generations.order_of(each.generation), f"{each.store}~", each.commit.micros, each.writer),
+        key=lambda each: (generations.order_of(each.generation), each.term, f"{each.store}~", each.commit.micros, each.writer),
         default=None,
     )
 

@@ -93,6 +93,7 @@ class Manifest(BaseModel, frozen=True):
         generation: The reseed to which it belongs.
         held: What its sync holds back, if that has ever held deletions.
         layout: What a new copy of the table gets besides its columns, if this change set announces it.
+        term: With a layout, how often the only writer has taken the definition over from another site in this generation.
         former_layout: In a reseed, the `Layout.digests` that the copies have inherited, for those whose records lack them.
         overwrite: The last overwrite that it includes.
         rows: How many rows the writer's table had, unless an earlier release has sent it.
@@ -125,6 +126,7 @@ class Manifest(BaseModel, frozen=True):
     generation: Generation | None = None
     held: HeldDeletions | None = None
     layout: Layout | None = None
+    term: int = 0
     former_layout: dict[str, str] | None = None
     overwrite: Overwrite | None = None
     rows: int | None = None

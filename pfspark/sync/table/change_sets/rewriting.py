@@ -58,6 +58,7 @@ def rewritten_manifest(
         "chain": forks.joined_chain(manifests),
         "altered_parts": sorted(altered_parts(manifests))[:MAX_ALTERED_PARTS],
         "layout": next((each.layout for each in reversed(manifests) if each.layout), None),
+        "term": max(each.term for each in manifests),
         "former_layout": next((each.former_layout for each in manifests if each.former_layout is not None), None),
         "format": max(each.format for each in manifests),
         "overwrite": next((each.overwrite for each in reversed(manifests) if each.overwrite), None),

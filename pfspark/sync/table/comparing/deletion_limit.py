@@ -201,6 +201,9 @@ def _limit_each_deletion(decisions: Decisions, limit: Limit, held: Held, directi
     )
     if undecided.is_empty and rejected.is_empty:
         return excess.decisions, held
+    if direction is Wait.WRITE and approved.is_empty and rejected.is_empty and _has_local_columns(decisions):
+        # The insertions may be the same rows under new keys.
+        return decide(decisions.subject, decisions.inputs, replace(decisions.mode, writes=Allowed.NOTHING)), held
     return _decide_without_deletions(excess.decisions, direction, approved, rejected), held
 
 
@@ -244,7 +247,7 @@ def _find_excess(
     deletions = _deletions(
         decisions.rows.node,
         exempt=exempt.node,
-        approvals=_approvals(decisions.inputs.reader.listing.complete).node,
+        approvals=_approvals([] if _has_local_columns(decisions) else decisions.inputs.reader.listing.complete).node,
         direction=direction,
         statement=verdicts.overwrite_id(overwrite) if overwrite else None,
         path=limit.path,
@@ -323,6 +326,7 @@ def _loss(decisions: Decisions, limit: Limit, direction: Wait, deletions: int, e
 
     New rows make up for deleted ones in a rebuild, and in a table without a key, where an update is a deletion and an insertion.
     The new rows of a received rebuild do not make up for the deletions of an `earlier` hold, whose rows only this site still has.
+    Nor do they make up for rows with local columns, whose values go with their keys.
     While deletions are held, the size is the one at which the hold began. If that is unknown (0), it is at most `deletions`.
     """
     totals = decisions.totals
@@ -336,9 +340,16 @@ def _loss(decisions: Decisions, limit: Limit, direction: Wait, deletions: int, e
         before = limit.rows_before_hold[direction] or min(before, deletions)
     if earlier and direction is Wait.WRITE and is_rebuild:
         inserted = min(inserted, max(deletions - earlier.count, 0))
+    if direction is Wait.WRITE and _has_local_columns(decisions):
+        inserted = 0
     lost = deletions - inserted if is_rebuild or not decisions.subject.key else deletions
     # Deletions that other sites have made too still count, or the rest would seem to be a small part of the table.
     return Loss(lost + limit.needless_deletions if direction is Wait.SEND and lost > limit.rows else lost, before)
+
+
+def _has_local_columns(decisions: Decisions) -> bool:
+    """Return whether a received deletion may discard values that its sender, and whoever has approved it there, cannot see."""
+    return bool(decisions.subject.table and decisions.subject.table.detail.local_columns)
 
 
 def _approvals(manifests: Iterable[Manifest]) -> Relation:

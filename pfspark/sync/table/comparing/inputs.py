@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
+from itertools import chain
 
 from pyspark.sql import DataFrame
 
@@ -187,8 +188,11 @@ def _settings(plan: Plan) -> Relation:
     again.
     """
     observed, writer = plan.observed, plan.writer
-    latest = observed.user_commits[0].commit if observed.user_commits else observed.table and observed.table.commit
-    micros = observed.time_of(latest.version) if latest else None
+    commits = observed.table.history.commits if observed.table else []
+    # An edit that an earlier release has withheld has no time of its own, and must not get that of a write of the sync.
+    of_users = (each for each in commits if each.changes_rows and not each.marker)
+    latest = next(chain(observed.user_commits, of_users, reversed(commits)), None)
+    micros = observed.time_of(latest.commit.version) if latest else None
     settings = {
         "writer": writer.label,
         "floor": writer.floor,

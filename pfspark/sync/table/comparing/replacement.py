@@ -29,10 +29,11 @@ from pfspark.sync.table.comparing.reviews import Review, Write, review
 from pfspark.sync.table.delta import layouts, schema_changes
 from pfspark.sync.table.delta.details import APPEND_ONLY
 from pfspark.sync.table.delta.fallbacks import try_read
+from pfspark.sync.table.delta.history import LoggedCommit
 from pfspark.sync.table.delta.keyless import NewKeys, read_multiset
 from pfspark.sync.table.delta.layouts import Layout
 from pfspark.sync.table.delta.view import TableView
-from pfspark.sync.table.life import Action, Change, verdicts
+from pfspark.sync.table.life import Action, Change, Loss, verdicts
 from pfspark.sync.table.life.identity import find_change, overwriting_commits
 from pfspark.sync.table.life.observation import Observation
 from pfspark.sync.table.life.reseeding import follows_drop, has_lost_reseed, is_unedited_copy
@@ -106,16 +107,28 @@ def plan_replacement(observed: Observation, decisions: Decisions) -> Replacement
 
 
 def _leaving_columns(observed: Observation, table: TableView) -> list[str]:
-    """Return the columns that go from a table because they have left the list: all such columns, if the sync has filled it.
+    """Return the columns that go from a table because they have left the list, and only a sync has written them.
 
-    A table that users have filled or rebuilt keeps them as local columns, like the source.
+    A table that users have filled or rebuilt keeps them all as local columns, like the source.
     """
     state = observed.former_state
     if state is None or observed.action is Action.ADOPT:
         return []
     replicated = {*map(str.lower, state.table.table_schema.names)} - {*map(str.lower, state.table.unsent_columns)}
     unlisted = [each for each in table.detail.local_columns if each.lower() in replicated]
-    return unlisted if unlisted and _is_filled_by_sync(table) and not _is_redefined(observed, table) else []
+    if not (unlisted and _is_filled_by_sync(table)) or _is_redefined(observed, table):
+        return []
+    if (written := table.columns_written_by_users(unlisted, state.table.key)) is not None:
+        return [each for each in unlisted if each not in written]
+    has_later_edits = any(each.changes_rows and not each.marker for each in _commits_since(state, table))
+    return (
+        [] if state.folder.has_sent(observed.request.store.name) or has_later_edits or not state.has_sent_all_edits else unlisted
+    )
+
+
+def _commits_since(state: State, table: TableView) -> list[LoggedCommit]:
+    assert state.table.commit is not None
+    return table.history.after(state.table.commit.version)
 
 
 def _is_filled_by_sync(table: TableView) -> bool:
@@ -163,8 +176,8 @@ def _inherited(observed: Observation, table: TableView, current: Layout) -> dict
 def _is_redefined(observed: Observation, table: TableView) -> bool:
     """Return whether the table was created again or replaced, as with CREATE OR REPLACE, since it was last synchronized."""
     state = observed.former_state
-    assert state is not None and state.table.commit is not None
-    commits = table.history.after(state.table.commit.version)
+    assert state is not None
+    commits = _commits_since(state, table)
     is_other = find_change(table, state, commits).change in (Change.RECREATED, Change.UNFILLED, Change.OCCUPIED)
     return is_other or any(each.replaces_table for each in overwriting_commits(table, state.table, commits))
 
@@ -202,16 +215,29 @@ def _held_entries(observed: Observation, decisions: Decisions, replacement: Repl
     if state and has_other_list:
         former = state.table.table_schema
         if entering := [each for each in table.schema.names if not columns.field_named(former, each)]:
-            loss = f"would discard the values of its own columns ({', '.join(entering)}), because they are not local now"
-            return whole_table("the whole table"), f"its replacement with the table of {source}, which {loss}"
+            effect = f"would discard the values of its own columns ({', '.join(entering)}), because they are not local now"
+            return whole_table("the whole table"), f"its replacement with the table of {source}, which {effect}"
         # The records are of the former columns. Edited rows are not listed, because their hashes may cover columns now local.
         if not _equals_records(observed, table := table.with_columns(former.names)):
             return whole_table("the whole table"), f"its replacement with the table of {source}, which lacks changes made here"
+    if (loss := _loss_of_local_values(replacement)).exceeds(observed.options.limit):
+        values = f"the values of its local columns in {loss.rows:,} of {counted(loss.before, 'row')}"
+        return whole_table("the whole table"), f"its replacement with the table of {source}, which would discard {values}"
     changed = _lost_rows(observed, decisions, table, held_id)
     if changed.is_empty and has_lost_reseed(state, generation):
         return whole_table("the reseeded table"), f"its replacement with the later reseed of {source}"
     rows = counted(changed.estimated_rows, "row")
     return changed, f"its replacement with the table of {source}, which has not seen the changes of {rows} here"
+
+
+def _loss_of_local_values(replacement: Replacement) -> Loss:
+    """Return how many of the table's rows lose their local values, because no new row has their key."""
+    comparison = replacement.comparison
+    return (
+        Loss(comparison.removed, comparison.checksum.rows)
+        if comparison and replacement.table.detail.local_columns
+        else Loss(0, 0)
+    )
 
 
 def _equals_records(observed: Observation, table: TableView) -> bool:

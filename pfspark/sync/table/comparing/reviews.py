@@ -1,4 +1,4 @@
-"""Hold a whole write of the table until an administrator decides: a replacement, a first pass, or updates that double rows."""
+"""Hold a whole pass until an administrator decides: a replacement, a first pass, updates that double rows, or stray edits."""
 
 from __future__ import annotations
 
@@ -28,6 +28,7 @@ class Write(Enum):
         "Approving keeps the new rows of both sites, and rejecting replaces the tables of the other sites with this one, where "
         "that is held in turn"
     )
+    STRAY_EDITS = "Approving sends them, each with its own time, and rejecting gives these rows their replicated values again"
 
     @property
     def direction(self) -> str:
@@ -40,6 +41,11 @@ class Write(Enum):
         A replacement concerns all of them. The other writes have a hold of their own, so their review releases no held deletion.
         """
         return holds if self is Write.REPLACEMENT else holds.of_merging()
+
+    def is_held(self, holds: Holds) -> bool:
+        """Return whether the table has a hold of this kind."""
+        held = holds.health.holds.get(self.direction)
+        return held is not None and held.effects == self.value
 
 
 class Review(NamedTuple):
@@ -72,7 +78,7 @@ def standing_review(plan: Plan, holds: Holds) -> Review | None:
 
     A review can read the whole table, so it is not repeated until either side changes or a verdict arrives.
     """
-    if (write := write_to_review(plan)) is None or holds.request:
+    if (write := write_to_review(plan)) is None or holds.request or Write.STRAY_EDITS.is_held(holds):
         return None
     held = write.select_holds(holds).current.get(write.direction)
     if held is None or held.basis != basis_of(plan.observed):

@@ -37,7 +37,8 @@ class Detail(BaseModel, frozen=True):
     must never decide which rows the table has. A state keeps it, so it has only the `properties` that Delta or a sync interprets.
     The rest of the code has no other source of a table's CHECK constraints, partitioning and clustering.
 
-    Of the `local_columns`, it has only the names. A view leaves out the properties that say more about them.
+    Of the `local_columns`, it has only the names. A view leaves out the properties that say more about them, and lists the names
+    of the constraints among these as `local_constraints`.
     """
 
     id: str
@@ -51,6 +52,7 @@ class Detail(BaseModel, frozen=True):
     comment: str | None = None
     clusters_automatically: bool = False
     local_columns: list[str] = []
+    local_constraints: list[str] = []
 
 
 def is_constraint(name: str) -> bool:

@@ -69,7 +69,7 @@ class LoggedCommit(NamedTuple):
         parameters: A few of its `operationParameters`.
         changed_rows: About how many rows it has inserted, updated or deleted, if its metrics say so.
         copied_rows: How many other rows it has written again, if its metrics say so.
-        merged_rows: How many rows it has inserted, if it is a MERGE whose metrics say so.
+        merged_rows: How many rows it has inserted, if it is a MERGE whose metrics say so, and `merged_deletions` deleted.
         is_partial: Whether a condition has limited it to some rows.
         new_rows: How many rows it has written, other than copies of earlier ones, if its metrics say so.
         is_blind_append: Whether Delta has logged that it has neither read nor removed a file.
@@ -89,6 +89,7 @@ class LoggedCommit(NamedTuple):
     is_blind_append: bool = False
     note: str = ""
     engine: str = ""
+    merged_deletions: int | None = None
 
     @property
     def is_unexplained(self) -> bool:
@@ -116,6 +117,11 @@ class LoggedCommit(NamedTuple):
             return self.is_blind_append
         only_inserts = self.merged_rows is not None and self.merged_rows == self.changed_rows
         return only_inserts or not self.changes_rows or self.commit.version == 0
+
+    @property
+    def may_remove_keys(self) -> bool:
+        """Whether the commit may have deleted rows or changed their keys. The updates of a sync keep the keys."""
+        return not (self.only_adds_rows or (self.marker and self.merged_deletions == 0))
 
     @property
     def counts_changed_rows(self) -> bool:
@@ -225,6 +231,10 @@ class History:
         """Return the commits that follow a version, newest first."""
         return [each for each in self.commits if each.commit.version > version]
 
+    def until(self, version: int) -> History:
+        """Return the history as it was when a version was the latest. It must reach back to that."""
+        return History([each for each in self.commits if each.commit.version <= version], self.is_whole)
+
     def at(self, version: int) -> Commit | None:
         """Return the commit of a version, or None if the history does not have it."""
         return next((each.commit for each in self.commits if each.commit.version == version), None)
@@ -302,6 +312,7 @@ def _parsed(rows: Sequence[Mapping[str, Any]], count: int) -> History:
             is_blind_append=row["is_blind_append"],
             note=row["note"],
             engine=row["engine"],
+            merged_deletions=row["merged_deletions"],
         )
         for row in sorted(rows, key=lambda row: -row["version"])
     ]
@@ -333,6 +344,7 @@ def _summarized(history: DataFrame) -> DataFrame:
         f"coalesce({', '.join(changed)}) AS changed_rows",
         f"{metric('numTargetRowsCopied')} AS copied_rows",
         f"coalesce({metric('numTargetRowsInserted')}, {metric('num_target_rows_inserted')}) AS merged_rows",
+        f"coalesce({metric('numTargetRowsDeleted')}, {metric('num_target_rows_deleted')}) AS merged_deletions",
         f"coalesce({metric('numOutputRows')} - {copied}, {metric('num_added_rows')}) AS new_rows",
         "coalesce(isBlindAppend, false) AS is_blind_append",
         "coalesce(engineInfo, '') AS engine",

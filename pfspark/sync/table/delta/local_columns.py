@@ -6,7 +6,9 @@ lake. While rows are processed, these columns have the positional names `local_0
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
+from functools import partial
+from typing import NamedTuple
 
 from pyspark.sql import Column, DataFrame
 from pyspark.sql import functions as F
@@ -16,15 +18,42 @@ from pfspark.errors import RefusedError
 from pfspark.model.command_lines import run_sql
 from pfspark.rules import row_instances
 from pfspark.spark.scratch.checkpoint import rebound
-from pfspark.storage.delta.quoting import column
+from pfspark.storage.delta.quoting import column, identifier
 from pfspark.sync.table.delta import expressions, log_files
+from pfspark.sync.table.delta.details import CONSTRAINT_PREFIX, read_detail
+from pfspark.sync.table.delta.fallbacks import try_read
 from pfspark.sync.table.delta.layouts import DEFAULT_EXPRESSION, not_null_check
 from pfspark.sync.table.delta.user_table import UserTable
 from pfspark.sync.table.delta.writes import Writes
 from pfspark.sync.table.rows import columns
 from pfspark.sync.table.rows.row_identity import RowIdentity
 
+_GENERATING_FEATURES = frozenset({"generatedColumns", "identityColumns"})
 _KEPT_METADATA = ("comment", DEFAULT_EXPRESSION, "EXISTS_DEFAULT", columns.LENGTH_METADATA)
+
+
+class Requirement(NamedTuple):
+    """What refuses the new rows of other sites, which have no local values: a clause that says so, and the remedy."""
+
+    cause: str
+    remedy: str
+
+
+def computed_columns(table: UserTable, key: Sequence[str]) -> set[str]:
+    """Return the columns that a write must leave to Delta, because a replicated or a former value could be wrong for them.
+
+    These are the local columns that Delta always generates, and the listed ones beside the key that it computes from local ones.
+    """
+    if not (table.detail.local_columns and _GENERATING_FEATURES.intersection(table.detail.features)):
+        return set()
+    computed, local = set[str](), table.detail.local_columns
+    for name, metadata in (log_files.column_metadata(table) or {}).items():
+        expression = metadata.get(log_files.GENERATION_EXPRESSION)
+        is_always_identity = log_files.IDENTITY_STEP in metadata and not metadata.get(log_files.IDENTITY_ACCEPTS_VALUES)
+        reads_local = expression and not expressions.uses_only(expression, table.schema, local)
+        if (name in local and (expression or is_always_identity)) or (reads_local and name.lower() not in key):
+            computed.add(name)
+    return computed
 
 
 def carried_fields(table: UserTable, *, keeps_schema: bool) -> dict[str, StructField]:
@@ -34,7 +63,7 @@ def carried_fields(table: UserTable, *, keeps_schema: bool) -> dict[str, StructF
     make a generated column plain.
     """
     fields, generated = table.projection.local_fields, set[str]()
-    if not (fields and {"generatedColumns", "identityColumns"}.intersection(table.detail.features)):
+    if not (fields and _GENERATING_FEATURES.intersection(table.detail.features)):
         return fields
     if (logged := log_files.column_metadata(table)) is None:
         if not keeps_schema:
@@ -54,8 +83,8 @@ def carried_fields(table: UserTable, *, keeps_schema: bool) -> dict[str, StructF
 def with_local_values(table: UserTable, writes: Writes, present: DataFrame, fields: dict[str, StructField]) -> DataFrame:
     """Return the values of the rows that replace a table's `present` ones, followed by the local `fields`.
 
-    A row gets the local values of the present row with its key, or else the defaults. Without a key, the rows are paired one by
-    one with those that are equal in the columns which both have. Raise RefusedError if they cannot be paired.
+    A row gets the local values of the present row with its key, or else its former ones or the defaults. Without a key, the rows
+    are paired one by one with those that are equal in the columns which both have. Raise RefusedError if they cannot be paired.
     """
     matched = _matched_columns(table, writes)
     identity = RowIdentity(matched, writes.key)
@@ -69,6 +98,9 @@ def with_local_values(table: UserTable, writes: Writes, present: DataFrame, fiel
 
     names = columns.value_names(writes.schema)
     present = with_match(rebound(present, writes.rows.sparkSession), table.schema, [*fields, "true AS is_present"])
+    if writes.former is not None:  # only a table with a key has these, and their encoded key is what matches
+        former = rebound(writes.former, present.sparkSession).selectExpr("key AS hash", *fields, "true AS is_present")
+        present = present.unionByName(former.join(present, "hash", "left_anti"))
     new = with_match(writes.rows, writes.schema, names)
     if writes.key and not present.groupBy("hash").count().where("count > 1").join(new, "hash", "left_semi").isEmpty():
         raise _cannot_keep(table, "several of its rows have the same key", "Delete all but one row of each key")
@@ -95,6 +127,25 @@ def _default(field: StructField) -> Column:
     return F.expr(field.metadata.get(DEFAULT_EXPRESSION, "NULL")).cast(field.dataType)
 
 
+def converted(alias: str, former: StructField | None, field: StructField) -> Column:
+    """Return the value of a local column in its present type, given the `former` field as which an earlier version has it."""
+    if former is None:
+        return _default(field).alias(alias)
+    return F.col(alias) if former.dataType == field.dataType else F.col(alias).try_cast(field.dataType).alias(alias)
+
+
+def with_former_values(rows: DataFrame, writes: Writes) -> DataFrame:
+    """Add the local values of the rows that come back to some writes. Such a row `stays`, and the others have nulls."""
+    if writes.former is None:
+        return rows
+    return rows.join(rebound(writes.former, rows.sparkSession).withColumn("stays", F.lit(True)), "key", "left")
+
+
+def former_or_default(alias: str, field: StructField) -> Column:
+    """Return a local column under its own name, for the result of `with_former_values`."""
+    return F.when(F.col("stays"), F.col(alias)).otherwise(_default(field)).alias(field.name)
+
+
 def named(alias: str, field: StructField) -> Column:
     """Return a local column under its own name, with its comment, its default and its length."""
     return F.col(alias).alias(field.name, metadata={key: field.metadata[key] for key in _KEPT_METADATA if key in field.metadata})
@@ -108,18 +159,33 @@ def not_null_stand_ins(table: UserTable) -> Iterator[str]:
         yield f"{alter} ADD CONSTRAINT {name} CHECK ({column(each.name)} IS NOT NULL)"
 
 
-def missing_default(table: UserTable) -> RefusedError | None:
-    """Return the error for a new row of another site, if a local column is NOT NULL and gives it no value."""
+def find_requirement(table: UserTable) -> Requirement | None:
+    """Return a NOT NULL or a CHECK constraint on local columns alone that their defaults do not satisfy, if the table has one."""
+    alter, fields = f"ALTER TABLE {table.name.sql}", table.projection.local_fields.values()
+    required = [each for each in fields if not (each.nullable or DEFAULT_EXPRESSION in each.metadata)]
+    if not (required or table.detail.local_constraints):
+        return None
     logged = log_files.column_metadata(table) or {}
-    for each in table.projection.local_fields.values():
-        supplied = {DEFAULT_EXPRESSION, log_files.GENERATION_EXPRESSION, log_files.IDENTITY_STEP}
-        if not each.nullable and supplied.isdisjoint({*each.metadata, *logged.get(each.name, ())}):
-            statement = f"ALTER TABLE {table.name.sql} ALTER COLUMN {column(each.name)} DROP NOT NULL"
-            return RefusedError(
-                f"Table {table.name.shown} refuses the new rows of other sites, because its local column {each.name} is NOT NULL "
-                f"and has no default. The table is unchanged. Give that column a default, or {run_sql(statement)}."
-            )
+    generated = {name for name, each in logged.items() if {log_files.GENERATION_EXPRESSION, log_files.IDENTITY_STEP} & {*each}}
+    for each in (each for each in required if each.name not in generated and DEFAULT_EXPRESSION not in logged.get(each.name, ())):
+        removal = run_sql(f"{alter} ALTER COLUMN {column(each.name)} DROP NOT NULL")
+        cause = f"its local column {each.name} is NOT NULL and has no default"
+        return Requirement(cause, f"Give that column a default, or {removal}")
+    defaults = table.spark.sql("SELECT 0").select(
+        *(_default(each).alias(each.name) for each in fields if each.name not in generated)
+    )
+    properties = read_detail(table.spark, table.name).properties
+    for name in (each for each in table.detail.local_constraints if each in properties):
+        # The evaluation fails if the constraint also reads other columns, and may then accept some rows.
+        if try_read(partial(_is_violated, defaults, properties[name]), f"Not checking {name}"):
+            removal = run_sql(f"{alter} DROP CONSTRAINT {identifier(constraint := name[len(CONSTRAINT_PREFIX) :])}")
+            cause = f"the defaults of its local columns violate the constraint {constraint}"
+            return Requirement(cause, f"Give them defaults that satisfy it, or {removal}")
     return None
+
+
+def _is_violated(row: DataFrame, condition: str) -> bool:
+    return not row.select(F.expr(condition).eqNullSafe(True)).collect()[0][0]
 
 
 def _cannot_keep(table: UserTable, cause: str, remedy: str = "Move these columns to another table") -> RefusedError:

@@ -22,6 +22,7 @@ from pfspark.sync.table.delta.user_table import UserTable
 
 GENERATION_EXPRESSION = "delta.generationExpression"
 IDENTITY_START, IDENTITY_STEP = "delta.identity.start", "delta.identity.step"
+IDENTITY_ACCEPTS_VALUES = "delta.identity.allowExplicitInsert"
 _METADATA = "struct<schemaString:string>"
 _COMMITS_AND_CHECKPOINTS = "[0-9]" * 20 + "{.json,.checkpoint.*.json}"
 """Leaves out compacted logs, which stay after their commits have expired, and may then have an outdated schema."""

@@ -66,13 +66,14 @@ def overwrite(table: UserTable, writes: Writes, *, current: Layout, wanted: Layo
         constraints.require_no_hidden_nulls(table, writes.new_rows, writes.schema, writes.key)
     else:
         schema_changes.alter(table, local_columns.not_null_stand_ins(table), "cannot keep NOT NULL on its local columns")
+    computed = local_columns.computed_columns(table, writes.key)
     with explaining_failures(table, writes):
         if keeps_shape:
             rows = rows.toDF(*writes.schema.names, *(each.name for each in local.values()))
-            rows.writeTo(table.name.sql).options(**options).overwrite(F.lit(True))
+            rows.drop(*computed).writeTo(table.name.sql).options(**options).overwrite(F.lit(True))
         elif keeps_schema:
             of_new_columns = wanted.without([f"texts {each.lower()}" for each in table.schema.names])
-            writer = _with_layout(table, rows, writes.schema, of_new_columns, local).writeTo(table.name.sql)
+            writer = _with_layout(table, rows, writes.schema, of_new_columns, local).drop(*computed).writeTo(table.name.sql)
             writer.options(**options, mergeSchema="true").overwrite(F.lit(True))
         else:
             _overwrite_schema(table, _with_layout(table, rows, writes.schema, wanted, local), wanted, options)

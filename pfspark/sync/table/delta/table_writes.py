@@ -5,8 +5,9 @@ from __future__ import annotations
 import logging
 import threading
 import uuid
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager
+from dataclasses import replace
 
 from pyspark.sql import DataFrame, SparkSession, Window
 from pyspark.sql import functions as F
@@ -45,7 +46,6 @@ MERGE_ATTEMPTS = 3
 MAX_PARTITIONS = 1_000
 """The most partitions that a MERGE names in its condition."""
 _UNRESOLVED_CHAR = "DELTA_MERGE_RESOLVED_ATTRIBUTE_MISSING_FROM_INPUT"
-_NULL_REFUSED = "DELTA_NOT_NULL_CONSTRAINT_VIOLATED"
 _ALWAYS_GENERATED = "DELTA_IDENTITY_COLUMNS_EXPLICIT_INSERT_NOT_SUPPORTED"
 
 
@@ -65,7 +65,18 @@ def append(table: UserTable, writes: Writes) -> None:
         raise TableChangedError
     options = {"userMetadata": writes.marker, "maxRecordsPerFile": str(writes.rows_per_file)}
     with explaining_failures(table, writes):
-        writes.in_key_order().named(table.schema).writeTo(table.name.sql).options(**options).append()
+        _appended_rows(table, writes).writeTo(table.name.sql).options(**options).append()
+
+
+def _appended_rows(table: UserTable, writes: Writes) -> DataFrame:
+    """Return the rows to append under the table's column names, with the local values of those that come back."""
+    computed = local_columns.computed_columns(table, writes.key)
+    if writes.former is None:
+        return writes.in_key_order().named(table.schema).drop(*computed)
+    rows = replace(writes, rows=local_columns.with_former_values(writes.rows, writes)).in_key_order().rows
+    listed = zip(columns.converted_values(writes.schema, table.schema), table.schema.names, strict=True)
+    local = (local_columns.former_or_default(alias, each) for alias, each in table.projection.local_fields.items())
+    return rows.select(*(F.expr(value).alias(name) for value, name in listed), *local).drop(*computed)
 
 
 def merge(table: UserTable, writes: Writes) -> None:
@@ -125,7 +136,7 @@ def _merge_source(table: UserTable, writes: Writes) -> DataFrame:
     values = columns.converted_values(writes.schema, table.schema)
     rows = writes.rows.selectExpr("key", "expected", "is_removal", "true AS may_match", *values)
     if not _splits_updates(table):
-        return rows
+        return local_columns.with_former_values(rows, writes)
     removals = rows.where("expected IS NOT NULL").withColumn("is_removal", F.lit(True))
     inserted = {"may_match": F.col("expected").isNull(), "expected": F.lit(None).cast("bigint")}
     return removals.unionByName(rows.where("NOT is_removal").withColumns(inserted))
@@ -157,7 +168,8 @@ def _merge_source_without_key(table: UserTable, writes: Writes) -> DataFrame:
         *(F.expr(f"IF(is_removal, NULL, {name}) AS {name}") for name in names),  # Delta stores the source, and reads it twice
     )
     values = map(F.expr, columns.converted_values(writes.schema, table.schema))
-    inserted = writes.new_rows.select(no_hash, "is_removal", F.lit(False).alias("is_short"), *values)
+    inserted = writes.new_rows.select("key", no_hash, "is_removal", F.lit(False).alias("is_short"), *values)
+    inserted = local_columns.with_former_values(inserted, writes).drop("key")
     return replaced.unionByName(inserted, allowMissingColumns=True).withColumn("may_match", F.col("is_removal"))
 
 
@@ -175,42 +187,41 @@ def _merge_statement(table: UserTable, writes: Writes, view: str, narrowing: Seq
     # Delta evaluates the conditions of all clauses for every joined row, whether it has matched or not. A test for null cannot
     # tell these apart, because Spark removes it if the column is never null before the join.
     has_changed = f"{same_key} AND NOT (source.expected <=> {identity.hash})" if writes.key else "source.is_short"
-    [first, *others] = _new_values(table)
+    computed = local_columns.computed_columns(table, writes.key)
+    values = {name: value for name, value in _new_values(table).items() if name not in computed}
+    [first, *others] = values.values()
     inserted = [f"IF(source.expected IS NULL, {first}, {failure})", *others]  # this fails if a row to change has gone
     return f"""
         MERGE INTO {table.name.sql} AS target USING {view} AS source ON {" AND ".join((same_key, in_bounds, *narrowing))}
         WHEN MATCHED AND IF({has_changed}, {failure}, source.is_removal) THEN DELETE
-        {_update_clause(table, writes.key) if writes.key else _reinsertion_clause(table)}
-        WHEN NOT MATCHED THEN INSERT ({", ".join(map(column, names))}) VALUES ({", ".join(inserted)})"""
+        {_update_clause(table, values, writes.key) if writes.key else ""}
+        {_reinsertion_clause(table, values, computed) if writes.former is not None or not writes.key else ""}
+        WHEN NOT MATCHED THEN INSERT ({", ".join(map(column, values))}) VALUES ({", ".join(inserted)})"""
 
 
-def _new_values(table: UserTable) -> list[str]:
-    """Return SQL for the value that each replicated column gets from the source of a MERGE."""
-    return [
-        nested_nulls.as_declared(f"source.{value}", table.projection.fields[name].dataType)
+def _new_values(table: UserTable) -> dict[str, str]:
+    """Return SQL for the value that each replicated column gets from the source of a MERGE, by its name."""
+    return {
+        name: nested_nulls.as_declared(f"source.{value}", table.projection.fields[name].dataType)
         for value, name in zip(columns.value_names(table.schema), table.schema.names, strict=True)
-    ]
+    }
 
 
-def _update_clause(table: UserTable, key: Sequence[str]) -> str:
+def _update_clause(table: UserTable, values: Mapping[str, str], key: Sequence[str]) -> str:
     """Return the clause that updates the columns beside the key, or nothing if the source of the MERGE has no updates."""
     if _splits_updates(table):
         return ""
-    assignments = [
-        f"{column('target', name)} = {value}"
-        for name, value in zip(table.schema.names, _new_values(table), strict=True)
-        if name.lower() not in key
-    ]
+    assignments = [f"{column('target', name)} = {value}" for name, value in values.items() if name.lower() not in key]
     return f"WHEN MATCHED THEN UPDATE SET {', '.join(assignments)}" if assignments else ""
 
 
-def _reinsertion_clause(table: UserTable) -> str:
-    """Return the clause that inserts the rows that stay with their local values, or nothing if the table has no local columns."""
-    if not (local := table.projection.local_fields):
+def _reinsertion_clause(table: UserTable, values: Mapping[str, str], computed: Collection[str]) -> str:
+    """Return the clause that inserts the rows that stay or come back with their local values, if the table has local columns."""
+    if not (fields := table.projection.local_fields):
         return ""
-    names = [*table.schema.names, *(each.name for each in local.values())]
-    values = [*_new_values(table), *(f"source.{alias}" for alias in local)]
-    return f"WHEN NOT MATCHED AND source.stays THEN INSERT ({', '.join(map(column, names))}) VALUES ({', '.join(values)})"
+    inserted = {**values, **{each.name: f"source.{alias}" for alias, each in fields.items() if each.name not in computed}}
+    names = ", ".join(map(column, inserted))
+    return f"WHEN NOT MATCHED AND source.stays THEN INSERT ({names}) VALUES ({', '.join(inserted.values())})"
 
 
 def _same_key(table: UserTable, identity: RowIdentity, targets: Sequence[str]) -> str:
@@ -314,8 +325,11 @@ def explaining_failures(table: UserTable, writes: Writes) -> Iterator[None]:
         may_be_violation = is_refusal(error) or is_failed_expression(error)
         if may_be_violation and (refusal := constraints.find_refusal(table, writes.new_rows, writes.schema, writes.key)):
             raise refusal from error
-        if _NULL_REFUSED in error_text(error) and (refusal := local_columns.missing_default(table)):
-            raise refusal from error
+        if is_refusal(error) and (unmet := local_columns.find_requirement(table)):
+            raise RefusedError(
+                f"Table {table.name.shown} refuses the new rows of other sites, because {unmet.cause}. The table is unchanged. "
+                f"{unmet.remedy}."
+            ) from error
         if is_refusal(error):
             cause = storable_cause(error, table.name)
             raise RefusedError(

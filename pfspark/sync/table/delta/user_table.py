@@ -23,6 +23,7 @@ from pfspark.sync.table.delta.details import (
     Detail,
     Known,
     detail_from_properties,
+    is_constraint,
     read_detail,
     replicated_properties,
 )
@@ -97,7 +98,9 @@ class UserTable:
             return self
         local = self.projection.local_names
         properties = replicated_properties(self.detail.properties, self.schema, local)
-        table = replace(self, detail=self.detail.model_copy(update={"properties": properties, "local_columns": local}))
+        constraints = sorted(filter(is_constraint, self.detail.properties.keys() - properties.keys()))
+        changes = {"properties": properties, "local_columns": local, "local_constraints": constraints}
+        table = replace(self, detail=self.detail.model_copy(update=changes))
         vars(table)["_snapshot"] = self._snapshot  # this saves a second statement
         return table
 
@@ -193,6 +196,10 @@ class UserTable:
         if self.history.reaches(version):
             return self
         return replace(self, history=extended(self.spark, self.name.sql, self.history, version))
+
+    def as_of(self, version: int) -> Self:
+        """Return the table as if it had been opened when a version in its `history` was the latest."""
+        return replace(self, history=self.history.until(version), known_schema=None)
 
     def declared_rows(self, version: int | None = None) -> DataFrame:
         """Return the rows of a version, by default that of `commit`, in the table's own columns."""

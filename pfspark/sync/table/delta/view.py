@@ -18,7 +18,17 @@ from pfspark.spark.data.relation import Relation
 from pfspark.spark.execution.evaluator import Evaluator
 from pfspark.spark.runtime.quiet_logging import suppress_error_logs
 from pfspark.storage.failures import short_cause
-from pfspark.sync.table.delta import layout_changes, layouts, log_files, overwriting, row_lookup, table_writes
+from pfspark.sync.table.delta import (
+    former_rows,
+    layout_changes,
+    layouts,
+    local_columns,
+    log_files,
+    overwriting,
+    row_lookup,
+    table_writes,
+    written_columns,
+)
 from pfspark.sync.table.delta.layouts import Layout
 from pfspark.sync.table.delta.user_table import UserTable
 from pfspark.sync.table.delta.writes import Writes
@@ -97,6 +107,18 @@ class TableView(UserTable):
     def look_up(self, evaluator: Evaluator, key: Sequence[str], wanted: Relation, keys: KeyFilter) -> PackedRows:
         """Materialize the rows whose encoded key is `wanted`. The filter `keys` must accept these."""
         return row_lookup.look_up_rows(evaluator, self, key, wanted, keys)
+
+    def find_former_rows(self, wanted: former_rows.Wanted) -> former_rows.FormerRows:
+        """Return the local values that some rows had when they were removed."""
+        return former_rows.find(self, wanted)
+
+    def columns_written_by_users(self, names: Sequence[str], key: Sequence[str]) -> set[str] | None:
+        """Return those of some columns that users have written, as opposed to a sync, or None if the history does not tell."""
+        return written_columns.written_by_users(self, names, key)
+
+    def local_requirement(self) -> local_columns.Requirement | None:
+        """Return what its local columns require of a new row that the rows of other sites cannot satisfy, if anything."""
+        return local_columns.find_requirement(self) if self.detail.local_columns else None
 
     def change_feed(self, after: int) -> DataFrame:
         """Return the changes after a version, with the feed's own columns."""

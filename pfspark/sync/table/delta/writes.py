@@ -52,6 +52,7 @@ class Writes:
         key: The names of the key columns.
         keys: A filter that accepts their keys.
         rows_per_file: The most rows in a new file.
+        former: The `FormerRows.rows`, which have the local values for some of the insertions.
     """
 
     rows: DataFrame
@@ -61,6 +62,7 @@ class Writes:
     marker: str
     keys: KeyFilter
     rows_per_file: int = ROWS_PER_FILE
+    former: DataFrame | None = None
 
     @property
     def new_rows(self) -> DataFrame:

@@ -124,7 +124,7 @@ class Facts:
         command: The reset, reseed or refill that the user has asked for.
         verdict: An administrator's approval or rejection of this very drop or rebuild.
         sends: What the options allow the pass to send.
-        never_deletes: Whether no other call of this site is expected to send deletions.
+        never_deletes: Whether the table's deletions did not replicate before this call either.
         has_key: Whether the replicated table has a key.
         is_redefined: Whether a statement has defined the table again, and the site that has dropped it cannot have seen that.
         has_other_writers: Whether another site has sent rows since the last reseed.
@@ -134,7 +134,7 @@ class Facts:
         has_reusable_records: Whether the records describe exactly what the copies have, and the copies accept edits.
         has_lost_inherited_rows: Whether this site has sent a rebuild as a difference to rows that the folder no longer has.
         has_edits_unseen_by_reseed: Whether the table has sent edits, and another site has reseeded without having seen them.
-        loses_too_much: Whether the `Loss` of the copies exceeds the limit if they become this table.
+        loses_too_much: Whether the `Loss` of the copies exceeds the limit if they become this table, or that has stray edits.
         has_invalid_keys: Whether the table has a key that is null or not unique.
         equals_replicated: Whether the table has the replicated rows and columns.
     """
@@ -169,8 +169,8 @@ class Facts:
     def may_send_new_rows(self) -> bool:
         """Whether the pass may send the rows of an overwrite.
 
-        It may if it also sends deletions. A pass that sends only rows may unless another call of this site sends deletions: that
-        other call might have to hold the whole overwrite, including these rows.
+        It may if it also sends deletions. A pass that sends only rows may if the overwrite was made under such options too.
+        Otherwise the limit on deletions might have to hold the whole overwrite, including these rows.
         """
         return self.may_replace_copies or (self.sends is Allowed.ROWS and self.never_deletes)
 

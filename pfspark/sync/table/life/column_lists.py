@@ -44,7 +44,7 @@ def _source(observed: Observation) -> str:
 
     So does the one writer that the file names, because the table may have been switched over.
     """
-    if observed.request.has_one_writer and observed.request.is_writer:
+    if observed.request.is_only_writer:
         return observed.request.store.name
     latest = latest_announcement(each.manifest for each in observed.listing.sets)
     return latest.store if latest else observed.request.store.name

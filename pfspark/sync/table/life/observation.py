@@ -172,6 +172,18 @@ class Observation:
         return true_times(self.table, commits, self.state).get(version) if self.table else None
 
     @property
+    def has_stray_commits(self) -> bool:
+        """Whether users have changed rows since the last pass, at a time when this site was no writer."""
+        table, state, periods = self.table, self.state, self.request.stray_periods
+        if not (table and state and periods):
+            return False
+        # The versions of a table that was created again say nothing about what the last pass has seen.
+        commits = self.user_commits if self.has_all_commits else table.history.commits
+        times = true_times(table, [each for each in commits if each.changes_rows and not each.marker], state).values()
+        since = 0 if self.has_all_commits else state.step
+        return any(each.contains(micros) for each in periods for micros in times if micros >= since)
+
+    @property
     def is_repaired(self) -> bool:
         """Whether the table may have lost rows with its files, as after FSCK REPAIR, and that loss is neither sent nor undone."""
         return any(each.is_repair for each in self.user_commits) or bool(self.state and self.state.table.has_lost_rows)
@@ -254,6 +266,8 @@ def observe_table(attempt: Attempt, records: Records, history: History | None = 
     for state in records.unsettled_states:
         table = table and _with_history_since(table, state)
     progress = _find_progress(records, table)
+    if table and attempt.last_version is not None:
+        table = table.with_history_from(attempt.last_version).as_of(attempt.last_version)
     if attempt.options.reset:
         progress = replace(progress, state=None)
     if table and progress.state is None:

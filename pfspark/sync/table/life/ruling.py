@@ -122,16 +122,20 @@ def _only_feeds(observed: Observation, holds: Holds | None) -> bool:
     if state is None or state.folder.generation != observed.listing.generation:
         return False
     has_received = any(writer != state.folder.writer for writer in state.folder.cursors)
-    # `usual` is what the site's calls may do without options, and "pull" is the stored name for only sending.
+    # The overwrite was made under the `usual` options. "pull" is the stored name for only sending.
     may_do_more = options.receives or options.delete or usual.direction != "pull" or usual.delete
-    return not (may_do_more or has_received or expects_deletions(observed, holds))
+    return not (may_do_more or has_received or is_mirrored(observed, holds))
 
 
-def expects_deletions(observed: Observation, holds: Holds | None) -> bool:
-    """Return whether another call of this site is going to send the table's deletions, and to count them against the limit."""
-    has_sent_some = observed.state is not None and observed.state.summary.sends_deletions
-    is_holding_some = holds is not None and Wait.SEND in holds.health.holds
-    return (has_sent_some and observed.request.usual.delete) or is_holding_some
+def is_mirrored(observed: Observation, holds: Holds | None) -> bool:
+    """Return whether the table's unsent deletions were made while its deletions replicated, or are held.
+
+    An overwrite that has begun to wait under such options goes on waiting, whatever options the later calls have.
+    """
+    if holds is not None and Wait.SEND in holds.health.holds:
+        return True
+    state = observed.state
+    return bool(state and state.summary.sends_deletions and (observed.request.usual.delete or state.table.unsent_rebuild))
 
 
 def _has_never_replicated(observed: Observation) -> bool:
@@ -204,7 +208,7 @@ def _known_facts(
         command=_command(observed.options),
         verdict=verdicts.on_table(observed, holds) if holds else None,
         sends=observed.options.allowed_to_send,
-        never_deletes=not expects_deletions(observed, holds),
+        never_deletes=not is_mirrored(observed, holds),
         has_key=bool(state and state.table.key),
         is_redefined=_is_redefined(observed, finding),
         # Without a state, other writers are assumed, because a lake that has lost its records may have lost their rows too.
@@ -319,4 +323,6 @@ def _with_loss(facts: Facts, observed: Observation) -> tuple[Facts, str]:
         description += f", because the key ({', '.join(key or ())}) of {counted(rows - valid, 'row')} is null or not unique"
     # After files were lost, any loss needs an approval, because it may be damage.
     loses_too_much = loss.exceeds(observed.options.limit) or (observed.is_repaired and loss.rows > 0)
+    if not loses_too_much and observed.has_stray_commits:
+        loses_too_much, description = True, "a rebuild with changes from a time when this site was no writer"
     return replace(facts, loses_too_much=loses_too_much, has_invalid_keys=rows > valid), description

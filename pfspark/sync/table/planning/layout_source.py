@@ -1,6 +1,7 @@
 """Find out whether a table has a layout to announce, or one to follow.
 
 The source *announces* its layout in a change set, and again after each change. A copy *follows* the `Layout.followed` parts.
+If the file names one writer, that table becomes the source with its first change of the layout, and all others follow it.
 """
 
 from __future__ import annotations
@@ -67,6 +68,25 @@ def last_own_announcement(observed: Observation, writer: Writer) -> Manifest | N
     return latest_announcement(writer.change_sets)
 
 
+def announcement_to_replace(observed: Observation) -> Manifest | None:
+    """Return the latest announcement if this site is the only writer, and another site has made it."""
+    latest = latest_announcement(observed.listing.complete) if observed.request.is_only_writer else None
+    return latest if latest and latest.store != observed.request.store.name else None
+
+
+def next_term(observed: Observation) -> int:
+    """Return the `Manifest.term` for an announcement of this table."""
+    if replaced := announcement_to_replace(observed):
+        return replaced.term + 1
+    return max((each.term for each in observed.listing.complete if each.store == observed.request.store.name), default=0)
+
+
+def follows_only_writer(observed: Observation) -> bool:
+    """Return whether even a table that users have created follows the source, because that is or has been the only writer."""
+    request = observed.request
+    return (request.has_one_writer and not request.is_writer) or any(each.term for each in observed.listing.complete)
+
+
 def may_have_unsent_layout(observed: Observation) -> bool:
     """Return whether the table's layout may have changed since a pass has compared it with the announced one."""
     # `has_unsent_layout` is None if no pass has compared them, so only False shows that they were equal.
@@ -80,8 +100,10 @@ def layout_to_follow(observed: Observation, writer: Writer) -> Layout | None:
     This runs no statement. If it is unknown what the table has inherited, it may lack any change that the source has ever made.
     """
     progress = observed.state.layout if observed.state else LayoutProgress()
-    may_be_copy = observed.table and observed.action is Action.SYNCHRONIZE and progress.is_copy is not False
-    if not may_be_copy or (source := _layout_of_source(observed, writer)) is None:
+    may_be_copy = progress.is_copy is not False or follows_only_writer(observed)
+    if not (observed.table and observed.action is Action.SYNCHRONIZE and may_be_copy):
+        return None
+    if (source := _layout_of_source(observed, writer)) is None:
         return None
     if progress.inherited is None:
         is_behind = bool(altered_parts(observed.listing.complete))

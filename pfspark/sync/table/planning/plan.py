@@ -180,10 +180,32 @@ class Plan:
         # A table becomes the source when it reseeds, or when it is the folder's only writer.
         if not has_announced and (self.starts_generation or len(observed.listing.sets) == len(self.writer.change_sets)):
             return observed.table.layout() if observed.options.sends else None
+        if (replaced := layout_source.announcement_to_replace(observed)) and replaced.layout:
+            return self._changed_since(replaced.layout, observed.table)
         announced = layout_source.last_own_announcement(observed, self.writer)
         if not (announced and (self.situation.is_recovery or layout_source.may_have_unsent_layout(observed))):
             return None
         return None if (layout := observed.table.layout()) == announced.layout else layout
+
+    def _changed_since(self, announced: Layout, table: TableView) -> Layout | None:
+        """Return the table's layout if its users have made it differ from the one that another site has announced."""
+        if not self._may_have_altered or self.postpones_layout:
+            return None
+        layout = table.layout()
+        return None if layout.followed().digests() == announced.followed().digests() else layout
+
+    @property
+    def _may_have_altered(self) -> bool:
+        state, commits = self.observed.state, self.observed.new_commits
+        return bool(
+            state and (state.layout.has_unsent_layout or any(each.may_change_layout and not each.marker for each in commits))
+        )
+
+    @property
+    def postpones_layout(self) -> bool:
+        """Whether this is the only writer, which may have a layout to announce, but must first follow the former source."""
+        is_following = bool(self.alteration and self.alteration.changes)
+        return is_following and self.observed.request.is_only_writer and self._may_have_altered
 
     @property
     def new_layout(self) -> Layout | None:
@@ -212,7 +234,7 @@ class Plan:
     def alteration(self) -> Alteration | None:
         """How the table follows the ALTER statements of its source, or None if there is nothing to follow."""
         table = self.observed.table
-        if not (table and self.layout_to_follow and self.is_copy):
+        if not (table and self.layout_to_follow and (self.is_copy or layout_source.follows_only_writer(self.observed))):
             return None
         inherited = layout_source.inherited_digests(self.observed, current := table.layout())
         return layout_source.plan_alteration(current, self.layout_to_follow, inherited, self.columns.schema)
@@ -283,7 +305,8 @@ def _is_layout_due(plan: Plan, state: State) -> bool:
     A change that the table has refused, as the last pass's `layout_notices` show, is no reason to make another pass.
     """
     observed = plan.observed
-    may_announce = observed.options.sends and layout_source.last_own_announcement(observed, plan.writer)
+    is_source = observed.request.is_only_writer or layout_source.last_own_announcement(observed, plan.writer)
+    may_announce = observed.options.sends and is_source
     return bool((state.layout.has_unsent_layout and may_announce) or (plan.layout_to_follow and not state.summary.layout_notices))
 
 

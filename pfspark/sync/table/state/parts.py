@@ -10,7 +10,7 @@ from pyspark.sql.types import StructType
 
 from pfspark.rules.row_decisions import Wait
 from pfspark.sync.records import digest
-from pfspark.sync.table.change_sets.generations import Generation
+from pfspark.sync.table.change_sets.generations import Generation, store_of
 from pfspark.sync.table.change_sets.listing import Folder, Position
 from pfspark.sync.table.delta.details import Detail, Known
 from pfspark.sync.table.delta.history import Commit
@@ -208,6 +208,10 @@ class FolderPosition:
         """A digest that is equal at all sites which have applied the same changes."""
         return digest(self.generation and self.generation.id, sorted(self.cursors.items()), sorted(self.past_gaps))
 
+    def has_sent(self, store: str) -> bool:
+        """Return whether a store is known to have sent changes, in this generation or before it."""
+        return store in map(store_of, (*self.cursors, *(self.generation.seen if self.generation else ())))
+
     def position_in(self, folder: Folder) -> Position:
         """Return the cursors with which to list the folder, and the ranges of changes that the listing may skip.
 
@@ -233,6 +237,7 @@ class PassSummary:
         blocked: The number of other sites' edits that are not written, because this site has unsent edits of those rows.
         sends_deletions: Whether this or any earlier pass was allowed to send deletions.
         known: The number of rows that both sides have.
+        unmet_requirement: The notice about local columns that would refuse the new rows of other sites, or nothing.
         notices: What the pass has left out, and the changes of the source's layout that the table has refused.
     """
 
@@ -245,6 +250,7 @@ class PassSummary:
     blocked: int = 0
     sends_deletions: bool = False
     known: int = 0
+    unmet_requirement: str = ""
     notices: list[Notice] = field(default_factory=list)
 
     @property
