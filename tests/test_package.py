@@ -57,7 +57,7 @@ def test_the_wheel_contains_the_manual(wheel: Path, tmp_path: Path) -> None:
 
 def test_only_extras_require_spark(wheel: Path) -> None:
     """A cluster provides its own Spark. The extras pin an exact version."""
-    metadata = zipfile.ZipFile(wheel).read("pfspark-0.4.0.dist-info/METADATA").decode()
+    metadata = zipfile.ZipFile(wheel).read("pfspark-0.5.0.dist-info/METADATA").decode()
     required = re.findall(r"^Requires-Dist: (.*spark.*)$", metadata, re.MULTILINE)
     local = ("delta-spark==4.5.0", "pyspark==4.3.0")
     for_tests = (*local, "pyspark[connect]==4.3.0")
