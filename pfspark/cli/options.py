@@ -75,11 +75,11 @@ def tabular[CommandT: Callable[..., object]](command: CommandT) -> CommandT:
 
 
 def add_shared_options(app: typer.Typer) -> None:
-    """Add `--ahead` to commands that have a `now` parameter, and `--format` to `tabular` commands."""
+    """Add `--ahead` to commands that have a `now` or `until_quiet` parameter, and `--format` to `tabular` commands."""
     for group in app.registered_groups:
         add_shared_options(group.typer_instance or typer.Typer())
     for command in app.registered_commands:
-        if command.callback and "now" in inspect.signature(command.callback).parameters:
+        if command.callback and {"now", "until_quiet"} & inspect.signature(command.callback).parameters.keys():
             command.callback = _with_option(command.callback, "ahead", Ahead, False, ALLOW_AHEAD)
         elif command.callback and hasattr(command.callback, "tabular"):
             command.callback = _with_option(command.callback, "form", FormatOption, None, screen.FORMAT)

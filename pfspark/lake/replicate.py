@@ -98,7 +98,8 @@ class Replicate:
 
         Raises:
             UsageError: If a value is invalid, or the store is unknown or must be named.
-            OtherWriterError: If the same schema is being replicated in this lake.
+            OtherWriterError: If the same schema is being replicated in this lake, or another writer has kept the rounds from
+                running for ten minutes.
             RefusedError: If the store is retired or belongs to another host, the organization cannot run, another
                 schema uses the folder, or the lake keeps too much history for `erase_within`.
             LakeError: If the schema cannot be listed, or the lake cannot be read or written. The next call resumes.

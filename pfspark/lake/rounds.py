@@ -120,7 +120,8 @@ class Rounds:
             The number of rounds run.
 
         Raises:
-            UsageError: If a time is invalid, or `flush` is combined with an option that advances the clock.
+            UsageError: If a time is invalid, or `flush` is combined with an option that advances the clock. Also if the clock
+                of a host would move more than a day past the system time, unless the lake was opened with `ahead`.
             OtherWriterError: If another writer holds the lake.
             ViolationError: If a round would violate an invariant.
             RefusedError: After the last round, if the target of `publish` is refused.
@@ -138,7 +139,9 @@ class Rounds:
 
         if flush:
             context.runner.exchange.reset()
-        results = context.runner.flush() if flush else context.runner.run(end, until_quiet, by_now=until_now, on_idle=when_idle)
+            results = context.runner.flush()
+        else:
+            results = context.runner.run(end, until_quiet, by_now=until_now, ahead=context.allow_ahead, on_idle=when_idle)
         display, may_wait = progress_display(), not (end or until_quiet or until_now or flush)
         while True:
             with _disconnecting(context, offline), round_progress.reporting(display, may_wait=may_wait):

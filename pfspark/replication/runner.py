@@ -12,7 +12,7 @@ from threading import RLock
 
 from pfspark.errors import OtherWriterError
 from pfspark.model.constants import MAX_TIME, RoundKind
-from pfspark.model.units import TICK
+from pfspark.model.units import TICK, check_not_ahead
 from pfspark.replication.directory import DIRECTORY
 from pfspark.replication.execution import execute_round, prepare, reporting_failures
 from pfspark.replication.head import Head
@@ -110,6 +110,7 @@ class Runner:
         until_quiet: bool = False,
         *,
         by_now: bool = False,
+        ahead: bool = False,
         on_idle: Callable[[Mapping[str, datetime]], object] = lambda due: None,
     ) -> Iterator[RoundResult]:
         """Run rounds lazily, and yield the result of each.
@@ -121,8 +122,12 @@ class Runner:
             until: Stop at this time.
             until_quiet: Stop when only recurring tasks remain, or only timeouts while a peer may still reply.
             by_now: Stop when all work due by the system time is done. Work due since the last cycle runs in a round at that time.
+            ahead: Let `until` and `until_quiet` move the clock of a host more than a day past the system time.
             on_idle: In real time, called with each organization's next due time whenever those times or the problems of
                 the peers change.
+
+        Raises:
+            UsageError: If that takes `ahead`. With `until`, no round has run by then.
         """
         self.exchange.reset()
         deadlines: dict[str, datetime] = {}
@@ -131,7 +136,13 @@ class Runner:
             is_checked = self._writer is None
             if is_checked and self._is_idle_until(now or until or MAX_TIME):
                 return
-            on_grid = partial(round_times_on_grid, until=until, until_quiet=until_quiet, now=now, deadlines=deadlines)
+
+            def on_grid(head: Head, peers: PeerWork) -> dict[str, datetime]:
+                round_times = round_times_on_grid(head, peers, until, until_quiet, now, deadlines)
+                for org in round_times.keys() & head.hosts.keys():
+                    check_not_ahead(until or round_times[org], ahead=ahead or by_now)
+                return round_times
+
             while (result := self._run_selected(on_grid, now=now, is_refreshed=is_checked)).turns:
                 is_checked = False
                 yield result
@@ -281,6 +292,11 @@ class Runner:
             self._left_at = self._writer.last if self._writer.purpose == Purpose.ROUNDS else None
             self._writer.close()
             self._writer = None
+
+    def release_writer_lock(self) -> None:
+        """Give up the writer role if it keeps other writers out. In a lake without a lock, they can take it over at any time."""
+        if self._writer is not None and self._writer.has_lock:
+            self.release_writer()
 
     # Idle checks
 

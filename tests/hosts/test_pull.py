@@ -6,7 +6,7 @@ import hashlib
 import random
 import shutil
 from dataclasses import replace
-from datetime import timedelta
+from datetime import UTC, datetime, timedelta
 
 import pyarrow.compute as pc
 import pytest
@@ -127,6 +127,23 @@ def test_first_site_warns_once_that_the_second_does_not_exist(spark, tmp_path, c
         assert caplog.text.count("Host us is unreachable") == 1
         lake.run(flush=True)
         assert caplog.text.count("Host us is unreachable") == 2
+
+
+def test_clock_of_a_host_moves_far_ahead_only_on_request(two_hosts, run):
+    later = datetime.now(UTC) + timedelta(days=2)
+    two_hosts.post("PFS1", "/Sales", "c")
+    before = two_hosts["redmond"].status()["round"]
+    two_hosts.stop("redmond")
+    command = "run", "--lake", str(two_hosts.path("redmond"))
+    for until in (later.isoformat(), f"{(later - START).days + 2}d"):
+        run(*command, "--until", until, code=2, stderr="Pass --ahead")
+    assert two_hosts["redmond"].status()["round"] == before
+    two_hosts["redmond"].run(flush=True)
+    two_hosts.stop("redmond")
+    with Lake.open(two_hosts.path("redmond"), two_hosts.spark, ahead=True) as lake:
+        lake.post("PFS1", "/Sales", b"", name="planned", at=later)
+    run(*command, "--until-quiet", code=2, stderr="Pass --ahead")
+    run(*command, "--until-quiet", "--ahead", stderr="ahead of system time")
 
 
 @pytest.mark.data_loss

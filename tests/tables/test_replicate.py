@@ -2,18 +2,22 @@
 
 import json
 import logging
+from contextlib import ExitStack
 from datetime import timedelta
 
 import pytest
 
+from pfspark import Lake
 from pfspark.errors import OtherWriterError, RefusedError, UsageError
 from pfspark.lake.syncs import Syncs
 from pfspark.spark import connect
+from pfspark.storage.rounds import round_commit
+from pfspark.sync.control.watch import Rounds
 from pfspark.sync.replicate import call, schema_sync
 from pfspark.sync.table.delta import layouts
 from tests.support.clocks import clock_ahead
 from tests.support.schemas import schemas, settle
-from tests.support.syncs import held, watching
+from tests.support.syncs import Killed, held, watching
 from tests.support.table_sync import MAPPING, commits
 from tests.support.thresholds import at_any_size
 
@@ -275,6 +279,39 @@ def test_what_this_spark_cannot_create_is_reported(copies, monkeypatch):
         and "targetFileSize" in b.notices[1]
     )
     assert "delta.constraints.known" in b.detail()["properties"] and b.sync() == {"known": 10}
+
+
+@pytest.mark.integration
+@pytest.mark.data_loss
+def test_call_beside_another_writer_sends_its_changes_or_fails(hosts, spark, tmp_path, monkeypatch):
+    """The call for `hr` runs inside one for `sales`, and a third writer takes the lake between its pass and its last flush."""
+    eu, _ = hosts
+    spark.range(1).write.format("delta").save(str(tmp_path / "hr/people"))
+    eu.lake.folder_create("eu", "/pending", ["eu"])  # so that the first flush takes the writer lock
+    make_call, postpone = schema_sync.make_call, Rounds._postpone
+    with Lake.open(eu.lake._context.where, spark) as other, ExitStack() as third:
+
+        def call_and_lock(*args):
+            result = make_call(*args)
+            third.enter_context(other._context.tables.writing())
+            return result
+
+        def replicate_hr(*args):
+            with monkeypatch.context() as patch:
+                patch.setattr(schema_sync, "make_call", call_and_lock)
+                patch.setattr(Rounds, "_postpone", lambda *args: (postpone(*args), third.close()))
+                assert other.replicate(tmp_path / "hr")["people"]["rows_sent"] == 1
+            assert other.status()["edits"] == 0 and not other._context.runner.head().has_unsent("main")
+            raise Killed
+
+        with monkeypatch.context() as patch, pytest.raises(Killed):
+            patch.setattr(schema_sync, "make_call", replicate_hr)
+            eu.replicate()
+
+        eu.lake.folder_create("eu", "/later", ["eu"])
+        monkeypatch.setattr(round_commit, "MAX_WAIT", timedelta(0))
+        with eu.lake._context.tables.writing(), pytest.raises(OtherWriterError, match=r"has not finished.*--no-rounds"):
+            other.replicate(tmp_path / "hr")
 
 
 @pytest.mark.exhaustive

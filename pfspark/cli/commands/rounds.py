@@ -93,6 +93,7 @@ def run(
     """Run replication rounds.
 
     Runs in real time until Ctrl-C unless --flush, --until or --until-quiet is set. Use `--until now` in scheduled jobs.
+    At a host, moving the clock more than a day past the system time needs --ahead.
     """
     first_time: datetime | None = None
     with ExitStack() as stack:

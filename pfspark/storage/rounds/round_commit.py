@@ -75,6 +75,11 @@ class LedgerWriter:
         holder = self.name.rsplit(":", 1)[0]
         self._lock = tables.sidecars.writer_lock(holder, runs_rounds=purpose == Purpose.ROUNDS, max_wait=MAX_WAIT)
 
+    @property
+    def has_lock(self) -> bool:
+        """Whether this writer holds a lock, which only a local lake has."""
+        return self._lock is not None
+
     def check_lock(self) -> None:
         """Raise `OtherWriterError` if the file of the writer lock was deleted or replaced."""
         if self._lock is not None:

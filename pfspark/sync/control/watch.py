@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import logging
 import math
+import random
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import NamedTuple, NoReturn, Protocol
 
 from pfspark.errors import OtherWriterError, PfsparkError
@@ -14,6 +15,7 @@ from pfspark.replication.round_result import RoundResult
 from pfspark.replication.runner import Runner
 from pfspark.spark.runtime.free_memory import PeriodicRelease
 from pfspark.spark.scratch.scopes import scoped
+from pfspark.storage.rounds import round_commit
 from pfspark.storage.sidecars import locks
 from pfspark.sync.control import activity
 from pfspark.sync.control.exclusion import Renew
@@ -88,30 +90,58 @@ class Rounds:
         self._waiting_since, self._has_warned = math.inf, False
         self._polled_version: object = None
 
-    @scoped
-    def run(self, *, flush: bool = False, keeps_writer: bool = False, version: object = None) -> int | None:
+    def run(self, *, flush: bool = False, version: object = None) -> int | None:
         """Flush, or run a round if one is due. Return the number of rounds, or None if another writer has or takes the lake.
 
-        Set `keeps_writer` if more rounds follow at once, because taking the writer role can cost a commit. `version` is an
-        `AnyStore.version` that was just looked up. If it is the same as before the last poll, this one does not repeat the
-        lookup.
+        `version` is an `AnyStore.version` that was just looked up. If it is the same as before the last poll, this one does not
+        repeat the lookup.
         """
         is_unchanged, self._polled_version = version is not None and version == self._polled_version, None
-        count, began = 0, time.monotonic()
         try:
-            with activity.logging_progress("sending and receiving changes"):
-                for result in self._runner.flush() if flush else self._runner.poll(is_unchanged=is_unchanged):
-                    count += 1
-                    self._on_round(result)
+            count = self._complete(self._runner.flush() if flush else self._runner.poll(is_unchanged=is_unchanged))
         except OtherWriterError as error:
             self._postpone(error)
             return None
         finally:
-            if not keeps_writer:
-                self._runner.release_writer()
+            self._runner.release_writer()
+        self._polled_version = version
+        return count
+
+    def flush_or_wait(self) -> None:
+        """Flush. While another writer has the lake, wait until it leaves or has done the work of the flush itself.
+
+        Without a lock, the writer role keeps nobody out, and taking it again can cost a commit. The caller must release it then.
+
+        Raises:
+            OtherWriterError: If neither happens within `round_commit.MAX_WAIT`.
+        """
+        while True:
+            began = time.monotonic()
+            try:
+                self._complete(self._runner.flush())
+                return
+            except OtherWriterError as error:
+                self._postpone(error)
+                if time.monotonic() - self._waiting_since >= round_commit.MAX_WAIT.total_seconds():
+                    raise OtherWriterError(
+                        f"The exchange with the other sites has not finished, and the next call continues it. {error} If "
+                        "`pfspark run` runs continuously for this lake, pass --no-rounds."
+                    ) from error
+            finally:
+                self._runner.release_writer_lock()
+            # Without a lock, each attempt ends the round of the other writer, so leave that at least the time for one.
+            time.sleep(max(self._runner.poll_interval_s(), time.monotonic() - began) * random.uniform(1, 2))
+
+    @scoped
+    def _complete(self, rounds: Iterator[RoundResult]) -> int:
+        count, began = 0, time.monotonic()
+        with activity.logging_progress("sending and receiving changes"):
+            for result in rounds:
+                count += 1
+                self._on_round(result)
         if self._has_warned:
             logger.warning("Changes are exchanged again, after %.0f seconds of waiting.", began - self._waiting_since)
-        self._waiting_since, self._has_warned, self._polled_version = math.inf, False, version
+        self._waiting_since, self._has_warned = math.inf, False
         return count
 
     def _postpone(self, error: OtherWriterError) -> None:

@@ -90,18 +90,17 @@ def _call_once(
 ) -> dict[str, TableResult]:
     """Receive from the other sites, synchronize each table once, and send any edits that this has produced.
 
-    Receiving and sending are rounds, which happen only with `runs_rounds`. If another process is running the rounds, they are
-    left to it.
+    Receiving and sending are rounds, which happen only with `runs_rounds`. They wait for any other writer of the lake, because
+    that may leave before it has seen this call's edits.
     """
     site = request.site
     rounds = Rounds(site.runner, site.warn_about_lost_posts)
     try:
         if runs_rounds:
-            # Keep the right to run the lake's rounds until `release_writer` below.
-            rounds.run(flush=True, keeps_writer=True)
+            rounds.flush_or_wait()
         result = _recorded_call(request, recorder, renew, reports)
         if runs_rounds and result.has_edits:
-            rounds.run(flush=True)
+            rounds.flush_or_wait()
     finally:
         if runs_rounds:
             site.runner.release_writer()
