@@ -173,6 +173,35 @@ def test_moved_mail_above_the_append_limit_stays_in_later_passes(lake, server, p
     assert [sync(lake, proxy, delete=True) for _ in range(2)] == [{"known": 1, "unkept": 2}] * 2
 
 
+@pytest.mark.integration
+@pytest.mark.data_loss
+@pytest.mark.parametrize("layout", ["fs", pytest.param("maildir++", marks=pytest.mark.exhaustive)])
+def test_restricted_mailbox_waits_until_an_administrator_has_created_it(lake, other, layout):
+    settings = "mail_plugins = acl\nprotocol imap {\n mail_plugins = acl imap_acl\n}\nplugin {\n acl = vfile\n}"
+    everything, notices = "lrwstipekxa", Notices()
+    acls = {
+        "HR": [f"user={imap_server.USER} {everything}", "group=hr lr"],
+        "Denied": [f"anyone {everything}", "-user=bob r"],
+        "Unreadable": ["anyone lrwstipekx"],
+        "Wider": [f"anyone {everything}", f"user=bob {everything}"],
+    }
+    lake.folder_create("A", "/Shared/Denied", ["A"])  # a folder that exists already is marked too
+    with imap_server.running(layout=layout, settings=settings) as server:
+        server.allow("", everything)
+        for name, entries in acls.items():
+            server.append(name, mail(name))
+            server.set_acl(name, *entries)
+        server.append("HR/Pay", mail("pay"))
+        assert sync(lake, server) == {"pulled": 5}
+    lake.round()
+    assert sync(lake, other, left_out=notices) == {"pushed": 1, "unkept": 4}
+    notices.take(*(f"Create the mailbox 'Public/{name}' with" for name in ("HR", "HR/Pay", "Denied", "Unreadable")))
+    assert subjects(other) == {"Wider": ["Wider"]}
+    other.create("HR")
+    assert sync(lake, other, exclude=["Denied", "Unreadable"]) == {"known": 1, "pushed": 2}
+    assert subjects(other) == {"Wider": ["Wider"], "HR": ["HR"], "HR/Pay": ["pay"]}
+
+
 @pytest.mark.exhaustive
 def test_read_only_mailbox_and_quota_of_dovecot_are_listed(lake):
     settings = """mail_plugins = acl quota

@@ -248,7 +248,12 @@ class Server:
 
     def allow(self, mailbox: str, rights: str) -> None:
         """Set everybody's rights, if the server has the plugin `acl`. New mailboxes inherit them."""
-        (self._storage / mailbox / "dovecot-acl").write_text(f"anyone {rights}\n")
+        self.set_acl(mailbox, f"anyone {rights}")
+
+    def set_acl(self, mailbox: str, *entries: str) -> None:
+        """Replace the lines of a mailbox's ACL file."""
+        directory = self._directory(mailbox) if mailbox else self._storage
+        (directory / "dovecot-acl").write_text("".join(f"{each}\n" for each in entries))
         (self._storage / "dovecot-acl-list").unlink(missing_ok=True)
 
     @contextmanager

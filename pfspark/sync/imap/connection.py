@@ -16,6 +16,7 @@ from imapclient import IMAPClient
 from pfspark.errors import ImapError, ImapRefusedError
 from pfspark.model.constants import MAX_BODY_BYTES
 from pfspark.sync.imap import login
+from pfspark.sync.imap.acls import Acl
 from pfspark.sync.imap.endpoint import Endpoint, Secret
 from pfspark.sync.imap.login import DisconnectedError, ReadOnlyError
 from pfspark.sync.imap.messages import Fetched, Outgoing, delivery_of, size_stamp, stamp_of
@@ -174,6 +175,15 @@ class Connection:
         highest = self._in(mailbox, validity, "search", "*")[-1:] if messages else []
         last = next(iter(self._size_stamps(mailbox, validity, highest).values()), None)
         return Status(validity, status.get(b"UIDNEXT", NO_UID_NEXT), messages, flagged, last)
+
+    def acl(self, mailbox: str) -> Acl | None:
+        """Return the ACL of a mailbox, or None if it does not exist or the user may not administer it."""
+        try:
+            entries = self._repeated(lambda: self._run("getacl", mailbox))
+        except ImapRefusedError as error:
+            logger.info("Cannot read the ACL of %r: %s", mailbox, error.response)
+            return None
+        return {name.decode(errors="replace").strip('"'): rights.decode(errors="replace").strip('"') for name, rights in entries}
 
     def uids(self, mailbox: str, uid_validity: int) -> array[int]:
         """List the UIDs of a mailbox. A list that differs from the number of its messages is refused."""
