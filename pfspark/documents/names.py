@@ -16,6 +16,8 @@ SUFFIX_PATTERN = r"-[0-9]+(, [0-9]+)?\)"
 """Occurs in every name that has a suffix."""
 CONFLICT_PATTERN = rf" \(conflict .+{SUFFIX_PATTERN}"
 """Occurs in the name of every version that lost a conflict."""
+WHOLE_SUFFIX_PATTERN = rf" \([^()]+{SUFFIX_PATTERN}"
+"""Matches a suffix of either kind, with the blank before it."""
 
 _MAX_TAG_BYTES, _ATTEMPT_BYTES = 120, 8
 _CODE = "u(DC[89A-F][0-9A-F]|0025)"

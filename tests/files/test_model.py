@@ -1,7 +1,7 @@
 """Random work in the directories of three hosts, whose passes and rounds run in any order.
 
 Users also edit and delete conflict copies, keep files open and change the exclusions, and passes are killed. No text may be lost,
-no text that a user removed may return, and nothing private may become public.
+no text that a user removed may return unless it is the last copy of a file, and nothing private may become public.
 """
 
 import itertools
@@ -44,9 +44,11 @@ class Share:
         unseen: Those that they have removed since the last complete pass.
         patterns: The exclusions of that pass and of any later one.
         private: The places and texts that have had a private mode.
+        choices: For all sites, each copy that a user has deleted, with each that the user kept in its place.
     """
 
-    def __init__(self, root):
+    def __init__(self, root, choices):
+        self.choices = choices
         self.root, self.removed, self.unseen, self.patterns, self.private = root, set(), set(), set(), set()
         self.was_killed = False
 
@@ -58,8 +60,11 @@ class Share:
         """Note what users remove. After a kill, the sync cannot know which version they saw, and keeps both."""
         copies, names = self.copies(), contents(self.root)
         yield
+        left = self.copies()
+        if not {text for text, _ in left} - {text for text, _ in copies}:  # an edit makes no choice
+            self.choices.update((gone, kept) for gone in copies - left for kept in left if gone[1] == kept[1])
         if not self.was_killed:
-            self.unseen |= copies - self.copies()
+            self.unseen |= copies - left
         self.restrict(name for name in contents(self.root).keys() - names.keys() if place_of(name) in self.private)
 
     def restrict(self, names):
@@ -81,7 +86,8 @@ class Share:
         return {("public", self.root.name, *each) for each in public} | self.returned(self.removed)
 
     def returned(self, removed):
-        return {("returned", self.root.name, *each) for each in self.copies() & removed}
+        crossed = {gone for gone, kept in self.choices if (kept, gone) in self.choices}
+        return {("returned", self.root.name, *each) for each in (self.copies() & removed) - crossed}
 
 
 class Users:
@@ -168,7 +174,8 @@ def run_pass(lake, root, store, rng, patterns):
 def test_directories_converge_and_keep_all_content(seed, spark, tmp_path):
     """In each turn, each site has one pass and one flush. C starts with a copy of the tree."""
     turns, roots = 2 if seed == 1 else 4, {store: tmp_path / f"share {store}" for store in "ABC"}
-    shares, violations = {store: Share(root) for store, root in roots.items()}, set()
+    choices, violations = set(), set()
+    shares = {store: Share(root, choices) for store, root in roots.items()}
     declared = declaration(tmp_path, {store.lower(): [store] for store in roots}, {"/Shared": [*roots]})
     with Sites.create(spark, declared) as sites, ExitStack() as stack:
         users, lakes = Users(rng := random.Random(seed), stack), {store: sites[store.lower()] for store in roots}

@@ -18,7 +18,7 @@ pytestmark = [pytest.mark.integration, pytest.mark.data_loss, pytest.mark.filter
 
 NAMES = ["Büro", unicodedata.normalize("NFD", "Büro"), "büro", os.fsdecode(b"B\xfcro"), "100%uDCFC", "a%2Fb", " x "]
 JUNK = ["~$plan.docx", ".~lock.plan.odt#", ".DS_Store", "._plan", "Thumbs.db", "desktop.ini"]
-CONFLICTS = ("both", "resolved", "split", "split copy", "saved and resolved", "both split")
+CONFLICTS = ("both", "resolved", "split", "split copy", "saved and resolved", "both split", "crossed")
 FIRST = {
     **dict.fromkeys(("plain/edited", "plain/deleted", "plain/touched", "plain/same size", "plain/private"), "old"),
     **dict.fromkeys(("saved/renamed over", "saved/renamed away", "later/f", "stale/f", "edit/f"), "old"),
@@ -32,6 +32,8 @@ FIRST = {
     "plain/renamed": "renamed", "to file/f": "inner", "to directory": "file", "to link/f": "linked", "removed/deep/f": "removed",
 }  # fmt: skip
 SAME = {"same/edited": "same 1", "same/deleted": "same 2"}
+EARLY = {"early/edited": "early 1", "early/deleted": "early 2"}
+DIFFERING = ("differing", "crossed names")
 
 
 @pytest.fixture(scope="module")
@@ -41,8 +43,8 @@ def story(spark, tmp_path_factory):
     a, b, outside = home / "a", home / "b", home / "outside"
     seen = SimpleNamespace(a=a, b=b, outside=outside, notices=set())
     options = {"max_delete": 4, "left_out": lambda *each: seen.notices.add(each)}
-    put(a, FIRST | SAME | {"differing/f": "at a"})
-    put(b, SAME | {"differing/f": "at b"})
+    put(a, FIRST | SAME | EARLY | {f"{directory}/f": "at a" for directory in DIFFERING})
+    put(b, SAME | EARLY | {f"{directory}/f": "at b" for directory in DIFFERING})
     put(outside, {"secret": "secret"})
     (a / "empty").mkdir()
     (a / "plain/link").symlink_to(outside / "secret")
@@ -55,8 +57,10 @@ def story(spark, tmp_path_factory):
             post_row_batch(lake, "A", "/Shared/table", name)
         seen.dry_run, seen.dry_tree = sync(lake, a, dry_run=True, left_out=lambda *each: None), os.listdir(a)
         seen.first_pass = sync(lake, a, left_out=lambda *each: None)
+        put(a, {"early/edited": "new"})
+        (a / "early/deleted").unlink()
         exchange(lake, targets, **options)
-        seen.first, seen.first_items = contents(b), items(lake)
+        seen.first, seen.first_items, seen.first_at_a = contents(b), items(lake), contents(a)
         seen.times = [(each / "plain/edited").stat().st_mtime_ns for each in (a, b)]
 
         (b / "plain/private").chmod(0o600)
@@ -71,6 +75,7 @@ def story(spark, tmp_path_factory):
         (a / "moved").rename(a / "moved here")
         for name in ("plain/deleted", "edit/f", "same/deleted", "to directory"):
             (a / name).unlink()
+        put(a, {"early/deleted": EARLY["early/deleted"]})
         for name in ("gone", "to file", "removed", "many", "table"):
             shutil.rmtree(a / name)
         lake.delete("A", "/Shared/table", "replaced")
@@ -97,6 +102,9 @@ def story(spark, tmp_path_factory):
         next((a / "saved and resolved").glob("*conflict*")).unlink()
         next((a / "both split").glob("*conflict*")).write_text("copy edited")
         put(b, {"saved and resolved/f.txt": "saved", "both split/f.txt": "saved"})
+        for directory, name in (("crossed", "f.txt"), ("crossed names", "f")):
+            next((a / directory).glob("f (*")).unlink()
+            (b / directory / name).unlink()
         put(a, {"edit/f": "again", "removed/back": "back"})
         (a / "gone/edited").unlink()
         (b / "to link").unlink()
@@ -126,7 +134,7 @@ def below(trees, directory):
 
 def test_first_sync_copies_files_names_times_and_empty_directories(story):
     expected = {name: text for name, text in (FIRST | SAME).items() if not name.startswith("junk/")}
-    files = {name: text for name, text in story.first.items() if text is not None and not name.startswith("differing/")}
+    files = {name: text for name, text in story.first.items() if text is not None and not name.startswith((*DIFFERING, "early/"))}
     assert files == expected | {"..%2Fescape": "up"}
     assert story.first["empty"] is None and story.times[0] == story.times[1]
     assert story.dry_run == story.first_pass and ".pfspark" not in story.dry_tree
@@ -201,6 +209,20 @@ def test_equal_files_of_two_sites_are_one(story):
     assert [len(story.first_items[name]) for name in SAME] == [2, 2]
     assert below(story.second, "same") == {"edited": "new"}
     assert [item for item, _, _ in story.second_items["same/edited"]] == [story.first_items["same/edited"][0][0]]
+
+
+def test_early_change_covers_the_equal_file_of_the_other_site(story):
+    assert below([story.first_at_a, story.first], "early") == {"edited": "new"}
+    assert [name for name in story.first_items if name.startswith("early/")] == ["early/edited"]
+
+
+def test_deleted_file_can_be_put_back(story):
+    assert below(story.second, "early") == {"edited": "new", "deleted": "early 2"}
+
+
+def test_one_copy_stays_if_the_sites_delete_different_ones(story):
+    assert below(story.third, "crossed") == {"f.txt": below(story.second, "crossed")["f.txt"]}
+    assert below(story.third, "crossed names") == {"f": "at a"}
 
 
 def test_directory_and_file_replace_each_other(story):

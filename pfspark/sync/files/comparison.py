@@ -15,7 +15,7 @@ from pfspark.query.items import pending_items
 from pfspark.query.state import store_state
 from pfspark.rules import items
 from pfspark.spark.data.relation import Relation
-from pfspark.sync.files import plan
+from pfspark.sync.files import last_copies, plan
 from pfspark.sync.files.disk import Content, Disk
 from pfspark.sync.files.listing import Listing
 from pfspark.sync.files.paths import directory_name, file_name, is_file_excluded
@@ -46,7 +46,9 @@ class Comparison:
 
     Attributes:
         versions: The `plan.versions` of the store.
+        replacements: The `plan.replacements` of their sources.
         named: The live ones, with the names of their files.
+        listed: The files of the directories, as `plan.LISTING`.
         records: The records that apply.
         all_records: The same with those of excluded files.
         decided: The result of `decisions.decide`.
@@ -58,16 +60,19 @@ class Comparison:
         self._large: dict[tuple[str, str], Read] = {}
         """The large files that were hashed, by pair and name. Their blocks are verified as they are stored."""
         self.unsaved = [Unsaved(each, name, stamp) for each in unread for name, stamp in listing.stamps[each].items()]
-        listed = evaluator.from_records(
+        self.listed = listed = evaluator.from_records(
             (row for pair in sync.active.values() for row in self._listed(pair, unread)), plan.LISTING
         )
-        self.versions = self._read_versions()
+        self.versions, self.replacements = self._read_versions()
         self.records = self._read_records(listed)
         hashes = evaluator.from_records(
             self._hashes(evaluator.run(plan.unread(listed.node, records=self.records.node))), plan.HASHES
         )
         if sync.patterns.dropped:
             self.records = sync.discard(self._changed_while_excluded(hashes), among=self.records)
+        if sync.options.delete and not (last := self._last_copies(hashes)).is_empty:
+            self.records = sync.discard(last, among=self.records)
+            hashes = evaluator.run(last_copies.with_recorded_hashes(hashes.node, records=last.node))
         versions, records = self.versions.node, self.records.node
         names = evaluator.from_records(self._file_names(evaluator.run(plan.contents(versions))), plan.NAMES)
         named = plan.named(versions, names=names.node)
@@ -90,7 +95,7 @@ class Comparison:
                 self._sync.leave_out(pair, f"{name!r}: {reason}", is_lasting=True)
             yield key | {"identity": name, "is_unknown": True}
 
-    def _read_versions(self) -> Relation:
+    def _read_versions(self) -> tuple[Relation, Relation]:
         sync = self._sync
         rows = [
             {"org": sync.store.org, "store": sync.store.name, "folder": each, "pair": pair.id}
@@ -102,7 +107,11 @@ class Comparison:
         changes = sync.evaluator.cache_if_small(state.relation("changes")).node
         held = items.held_versions(changes, applied=store_state.readable_content(state))
         pending = pending_items.changes(sync.lookup, sync.store.org, sync.store.name, folder=[row["folder"] for row in rows])
-        return sync.evaluator.run(plan.versions(plan.history(changes, pending, held=held, folders=folders), folders=folders))
+        history = plan.history(changes, pending, held=held, folders=folders)
+        results = sync.evaluator.run_all(
+            {"versions": plan.versions(history, folders=folders), "replacements": plan.replacements(history, folders=folders)}
+        )
+        return results["versions"], results["replacements"]
 
     def _read_records(self, listed: Relation) -> Relation:
         """Return the records that apply, under the names that the directories use.
@@ -138,6 +147,18 @@ class Comparison:
         dropped = sync.patterns.dropped
         rows = (row for row in changed if is_file_excluded(sync.active[row["pair"]], file_name(row["identity"]), dropped))
         return Relation.of(rows, plan.REVIEWED)
+
+    def _last_copies(self, hashes: Relation) -> Relation:
+        """Return the records of the files that must stay, although another site has deleted them."""
+        evaluator, records, listing = self._sync.evaluator, self.records.node, self.listed.node
+        if not self._sync.lookup.exists(self.replacements.where(lambda column: (column("kept") != "") & ~column("is_own"))):
+            return Relation.empty(self.records.columns)
+        return evaluator.run(
+            last_copies.to_post_again(
+                records, choices=last_copies.choices(self.replacements.node), versions=self.versions.node,
+                deleted=plan.deleted_files(records, listing=listing), hashes=hashes.node, listing=listing,
+            )
+        )  # fmt: skip
 
     def _spellings_of(self, records: Iterable[JsonRecord]) -> dict[str, Spellings]:
         recorded = defaultdict(set)

@@ -24,7 +24,7 @@ from pfspark.spark.data import limits
 from pfspark.spark.data.conversion import rows_of
 from pfspark.spark.data.relation import Relation
 from pfspark.sync.control.activity import Event
-from pfspark.sync.files import plan
+from pfspark.sync.files import last_copies, plan
 from pfspark.sync.files.comparison import Comparison
 from pfspark.sync.files.disk import Content, Disk
 from pfspark.sync.files.enclosures import Enclosures
@@ -58,11 +58,25 @@ class Edits:
             conflicts[version["folder"], version["item"]].append(cast(plan.Version, version))
         return conflicts
 
+    @cached_property
+    def _kept_copies(self) -> dict[tuple[str, str | None], str]:
+        """The `last_copies.kept_copies`, by pair and source."""
+        comparison = self._comparison
+        kept = last_copies.kept_copies(comparison.named.node, records=comparison.records.node, listing=comparison.listed.node)
+        return {(row["pair"], row["source"]): row["kept"] for row in self._sync.evaluator.records(kept, ["pair", "source"])}
+
+    def kept_copy(self, pair: str, item: ItemRef) -> str | None:
+        """Return the copy that stays in the directory if the file of an item is deleted."""
+        return self._kept_copies.get((pair, item["source"]))
+
     def withdraw_repetitions(self, pairs: Collection[str]) -> None:
-        """Delete the obsolete repetitions that this store has made, so that other readers of the lake do not see them either."""
+        """Delete the obsolete repetitions that this store has made, so that other readers of the lake do not see them either.
+
+        The edits name no source, because they would otherwise count as a user's decision against it.
+        """
         sync = self._sync
         obsolete = sync.lookup.records(self._comparison.versions, withdrawing_store=sync.store.name, pair=pairs)
-        if edits := [deletion_edit(sync, cast(ItemRef, each)) for each in obsolete]:
+        if edits := [deletion_edit(sync, cast(ItemRef, each | {"source": None})) for each in obsolete]:
             sync.submit(edits)
 
     def has_replaced(self, row: Decision) -> bool:
@@ -112,9 +126,10 @@ class Edits:
         """Record the files first. Such a record counts only once its edit exists, and until then the earlier one does."""
         sync, now = self._sync, datetime.now(UTC)
         edits, records, bodies = [], list[Decision](), {}
-        for row, content in batch:
+        first_sources = self._first_sources([row for row, _ in batch])
+        for (row, content), source in zip(batch, first_sources, strict=True):
             is_new, stored = row["action"] == SyncAction.POST, {"hash": row["hash"], "size": _size(content)}
-            edit, *deletions = [self._post(row)] if is_new else self._modification(row)
+            edit, *deletions = [self._post(row, source)] if is_new else self._modification(row)
             privacy = Privacy(content.umask, self._enclosures.privacy(sync.active[row["pair"]].name or ROOT).effective)
             properties = _properties(() if is_new else row["properties"] or (), content, privacy)
             edits += [edit | stored | {"properties": properties}, *deletions]
@@ -128,6 +143,26 @@ class Edits:
             sync.note(Event.STORED, row)
             sync.count(sync.active[row["pair"]].path, "pulled")
 
+    def _first_sources(self, rows: Sequence[Decision]) -> list[str | None]:
+        """Return the `sources.of_first_post` of each new file.
+
+        A file has none if the store knows that source. A user has then put it back, so earlier edits must not cover it.
+        """
+        sync, comparison = self._sync, self._comparison
+        first = [
+            None
+            if row["records"] or row["items"]
+            else sources.of_first_post(sync.label((*sync.active[row["pair"]].path, row["identity"])), row["content"])
+            for row in rows
+        ]
+        wanted = {*filter(None, first)}
+        known = {
+            source
+            for each in (comparison.versions, comparison.replacements)
+            for source in sync.lookup.values(each, "source", source=wanted)
+        }
+        return [None if each in known else each for each in first]
+
     def _modification(self, row: plan.Save) -> list[EditRow]:
         """Modify the lowest of the items that the file stands for, and delete the others."""
         if row["shown"] == Shown.UNCHANGED:
@@ -139,14 +174,14 @@ class Edits:
         edit_id = sources.tagged(_edit_id(), sources.REPLACES, first["source"])
         return [self._sync.revision(Action.MODIFY, edit_id, first), *(deletion_edit(self._sync, each) for each in others)]
 
-    def _post(self, row: Decision) -> EditRow:
+    def _post(self, row: Decision, source: str | None = None) -> EditRow:
         """A file that has another content than the store shows under its name, and no base, becomes a conflict copy."""
         name, sync, store = row["identity"], self._sync, self._sync.store
         if row["items"]:
             label = f"{store.name}:{int(row['content'][:6], 16)}"
             name = item_name(next(file_names(unescape_item_name(name), label, is_loser=True)))
-        folder = sync.active[row["pair"]].folders[0]
-        edit = edit_row(store.org, store.name, Action.POST, folder, _edit_id(), sync.post_time(folder), time.time_ns())
+        folder, edit_id = sync.active[row["pair"]].folders[0], sources.tagged(_edit_id(), sources.REPEATS, source)
+        edit = edit_row(store.org, store.name, Action.POST, folder, edit_id, sync.post_time(folder), time.time_ns())
         return edit | {"name": name, "written": datetime.now(UTC)}
 
     def separate(self, members: Sequence[ItemRef] | None) -> list[ItemRef]:

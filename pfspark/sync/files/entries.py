@@ -132,6 +132,10 @@ class Files(Entries):
         """Split a conflict first, so that its other files stay."""
         return self._edits.separate(decision["items"])
 
+    def kept_copy(self, decision: Decision, item: ItemRef) -> str | None:
+        """Return the conflict copy, or other file of the same name, that the user has not deleted."""
+        return self._edits.kept_copy(decision["pair"], item)
+
     def write(self, actions: Relation) -> None:
         """Write files, in batches that share their commits."""
         sync = self._sync

@@ -15,6 +15,7 @@ from pfspark.query.syncs.imap_mapping import Recorded
 from pfspark.replication.resubmission import original_id
 from pfspark.rules import items
 from pfspark.spark.graph.dag import rule
+from pfspark.sync.files import last_copies
 from pfspark.sync.files.disk import Stream
 from pfspark.sync.tree import sources
 from pfspark.sync.tree.decisions import DECISIONS, FOUND, ITEM, ITEMS, KEY, RECORDS, SHOWN, Decision, ItemRef, Status, SyncAction
@@ -92,6 +93,25 @@ def history(changes: DataFrame, pending: DataFrame, *, held: DataFrame, folders:
     return stored.unionByName(pending.withColumns({"is_held": F.lit(True), "is_pending": F.lit(True)}), allowMissingColumns=True)
 
 
+def _known(history: DataFrame, folders: DataFrame) -> DataFrame:
+    """Return the changes that the store has, or that it has successors of."""
+    changes = items.versions(history).where("is_held or dominated")
+    paired = changes.join(F.broadcast(folders.select("folder", "pair", F.col("store").alias("own_store"))), "folder")
+    return paired.withColumn("original_id", original_id("edit_id"))
+
+
+@rule("pair string, source string, kept string, is_own boolean")
+def replacements(history: DataFrame, *, folders: DataFrame) -> DataFrame:
+    """Return the source that each edit has replaced, the copy that it has `kept`, and whether this store made it."""
+    edit_id = F.col("original_id")
+    columns = {
+        "source": sources.named_by(edit_id, sources.REPLACES),
+        "kept": last_copies.kept_by(edit_id),
+        "is_own": cnset.store_of("origin") == F.col("own_store"),
+    }
+    return _known(history, folders).withColumns(columns).where("source is not null")
+
+
 @rule(VERSIONS)
 def versions(history: DataFrame, *, folders: DataFrame) -> DataFrame:
     """Return the versions of files that the store has, or that it has successors of. Mail and batches of rows are left out."""
@@ -100,10 +120,8 @@ def versions(history: DataFrame, *, folders: DataFrame) -> DataFrame:
     number, is_loser, is_obsolete = cnset.number_of("origin", "cn"), F.col("precedence") > 1, F.col("is_obsolete")
     is_replaced = F.count("replaces").over(Window.partitionBy("pair", F.coalesce("replaces", "source"))) > 0
     known = (
-        items.versions(history)
-        .where("is_held or dominated")
-        .join(F.broadcast(folders.select("folder", "pair")), "folder")
-        .withColumns({"base": F.when(is_pending, reference).otherwise(number), "original_id": original_id("edit_id")})
+        _known(history, folders)
+        .withColumn("base", F.when(is_pending, reference).otherwise(number))
         .withColumns({"source": sources.of_version(edit_id, number), "replaces": sources.named_by(edit_id, sources.REPLACES)})
         .withColumn("is_obsolete", is_head & sources.named_by(edit_id, sources.REPEATS).isNotNull() & is_replaced)
         .withColumn("is_live", is_head & ~is_obsolete & (F.col("action") != Action.DELETE))

@@ -56,12 +56,7 @@ class Deletions:
         try:
             for page in sync.pages(self._entries.confirm(deletions), SyncAction.DELETE):
                 rows = cast(list[_Deletion], page)
-                items = (
-                    (item, None if row["is_move"] else batch, bool(row["is_approved"]))
-                    for row in rows
-                    for item in self._entries.separate(row)
-                )
-                sync.submit([deletion_edit(sync, *each) for each in items])
+                sync.submit([self._edit(row, item, batch) for row in rows for item in self._entries.separate(row)])
                 in_batch += sum(not row["is_move"] for row in rows)
                 sync.forget(rows)
                 for row in rows:
@@ -74,6 +69,11 @@ class Deletions:
                 command = shlex.join(("pfspark", "undelete", "--batch", batch, "--recursive", *where))
                 logger.warning("Deleted %s. To undo that, run `%s`.", counted(in_batch, sync.traits.entry_noun), command)
             sync.log()
+
+    def _edit(self, row: _Deletion, item: ItemRef, batch: str) -> EditRow:
+        if row["is_move"]:
+            return deletion_edit(self._sync, item, is_approved=bool(row["is_approved"]))
+        return deletion_edit(self._sync, item, batch, bool(row["is_approved"]), self._entries.kept_copy(row, item))
 
     def undo_rejected(self) -> list[Pair]:
         """Forget the entries whose deletion was rejected, so that the next pass copies them from the side that still has them.
@@ -108,7 +108,10 @@ class Deletions:
             sync.forget(removed)
 
 
-def deletion_edit(sync: SyncPass, item: ItemRef, batch: str | None = None, is_approved: bool = False) -> EditRow:
-    """Return the edit that deletes an item. Other hosts learn the `batch` and the approval from its ID."""
+def deletion_edit(
+    sync: SyncPass, item: ItemRef, batch: str | None = None, is_approved: bool = False, kept: str | None = None
+) -> EditRow:
+    """Return the edit that deletes an item. Other hosts learn the `batch`, the approval and the `kept` copy from its ID."""
     edit_id = SYNC_DELETION_PREFIX + (f"{batch}#" if batch else "") + uuid.uuid4().hex + (APPROVED_TAG if is_approved else "")
-    return sync.revision(Action.DELETE, sources.tagged(edit_id, sources.REPLACES, item["source"]), item) | {"batch_id": batch}
+    edit_id = sources.tagged(sources.tagged(edit_id, sources.KEEPS, kept), sources.REPLACES, item["source"])
+    return sync.revision(Action.DELETE, edit_id, item) | {"batch_id": batch}

@@ -125,6 +125,10 @@ class Entries(ABC):
         """Resolve any conflict among an entry's items, and return the items that stand for that entry alone."""
         return decision["items"] or ()
 
+    def kept_copy(self, decision: Decision, item: ItemRef) -> str | None:
+        """Return the value of `sources.KEEPS` for the deletion of one of an entry's items, if another copy stays."""
+        return None
+
     @abstractmethod
     def write(self, actions: Relation) -> None:
         """Write the entries of the pairs that have a container. Call `SyncPass.intend` before and `SyncPass.record` after."""
