@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from pfspark.cli import application, options
+from pfspark.model.command_lines import run_sql
 from pfspark.storage import tables
 
 
@@ -31,5 +32,5 @@ def test_each_command_prints_a_logged_warning_once(
 
 def test_statement_with_quoted_names_gets_a_line_of_its_own(capsys):
     with options.printing_warnings():
-        logging.getLogger("pfspark").warning("It has changed. To check, run `DESCRIBE DETAIL `sales`.`products``.")
+        logging.getLogger("pfspark").warning("It has changed. To check, %s.", run_sql("DESCRIBE DETAIL `sales`.`products`"))
     assert capsys.readouterr().err == "Warning: It has changed. To check, run:\n  DESCRIBE DETAIL `sales`.`products`\n"

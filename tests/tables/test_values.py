@@ -7,8 +7,10 @@ from decimal import Decimal
 import pytest
 from hypothesis import HealthCheck, Phase, given, settings
 from hypothesis import strategies as st
+from pyspark.sql import functions as F
 from pyspark.sql import types as T
 
+from pfspark.model.command_lines import run, split_remedies
 from pfspark.sync.table.rows import columns
 from pfspark.sync.table.rows.row_identity import RowIdentity
 from tests.support.selection import only
@@ -169,3 +171,10 @@ def test_key_and_hash_are_stable_and_survive_changes_of_the_schema(spark):
         identity = RowIdentity(schema, ["i", "j", "f", "d", "day", "s"])
         found.add(tuple(rows.selectExpr(identity.key, identity.hash).first()))
     assert found == {("/2.5/2026-01-05/0.10000000149011612/7/-10/C3A9", -4570130220799978881)}
+
+
+def test_value_that_repeats_a_real_remedy_is_not_taken_for_it(spark):
+    identity = RowIdentity(T.StructType().add("id", "string"), ["id"])
+    rows = spark.range(1).select(F.lit(f"{run('tables')}. ").alias("c0")).withColumn("key", F.expr(identity.key))
+    for quoted in rows.selectExpr(identity.name, identity.description, identity.shortened_values).first():
+        assert "pfspark tables" in quoted and [*split_remedies(quoted)] == [(quoted, None)]

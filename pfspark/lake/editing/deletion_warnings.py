@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import logging
-import shlex
 from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from itertools import count
@@ -12,6 +11,7 @@ from typing import Any, cast
 from pfspark import cntext
 from pfspark.errors import LakeError
 from pfspark.lake.context import LakeContext
+from pfspark.model.command_lines import run
 from pfspark.model.constants import HIERARCHY, Action, Entry, Reason, ReplicaStatus
 from pfspark.model.keys import FOLDER_KEY, REPLICA_KEY
 from pfspark.model.units import counted
@@ -102,7 +102,7 @@ class _Report:
             path = self._names.path(row["store"], row["folder"])
             logger.warning(
                 "Folder %s was deleted at %s, which had not seen %s posted or modified here, such as %r. "
-                "To recover the folder's items, run `%s`.",
+                "To recover the folder's items, %s.",
                 path, " and ".join(sorted(deleters[row["folder"]])), counted(row["items"], "item"), row["example"],
                 self._command(row["store"], row["folder"], path),
             )  # fmt: skip
@@ -178,6 +178,4 @@ class _Report:
         )
         self._copy_names.add(name)
         org = ["--org", self._org] if len(self._context.organizations) > 1 else []
-        return shlex.join(
-            ["pfspark", "folder", "recover", folder, "--store", store, "--name", name, *org, "--lake", self._context.where]
-        )
+        return run("folder", "recover", folder, "--store", store, "--name", name, *org, "--lake", self._context.where)

@@ -9,12 +9,12 @@ from operator import attrgetter, itemgetter
 from typing import Any, NamedTuple
 
 import pyarrow as pa
-from pydantic import BaseModel
+from pydantic import BaseModel, SerializerFunctionWrapHandler, model_serializer, model_validator
 from pyspark.sql import functions as F
 
 from pfspark.config.process import has_exited
 from pfspark.errors import LakeError
-from pfspark.model.command_lines import run
+from pfspark.model.command_lines import offer, remedies_in, run
 from pfspark.model.constants import MappingKind
 from pfspark.model.output_schemas import JsonRecord
 from pfspark.model.schemas import IMAP_MAPPING, SYNC_VERIFICATIONS
@@ -268,6 +268,19 @@ class Health(BaseModel, frozen=True):
     is_uncreated: bool = False
     awaited: list[str] = []
     row_at: datetime | None = None
+
+    @model_serializer(mode="wrap")
+    def _with_remedies(self, serialize: SerializerFunctionWrapHandler) -> dict[str, Any]:
+        """Store the commands of its messages as values, for the process that shows these."""
+        fields: dict[str, Any] = serialize(self)
+        return fields | {"remedies": remedies} if (remedies := remedies_in(fields)) else fields
+
+    @model_validator(mode="before")
+    @classmethod
+    def _offer_remedies(cls, fields: Any) -> Any:
+        """Let the stored commands count as remedies in this process."""
+        offer(fields.get("remedies", ()) if isinstance(fields, dict) else ())
+        return fields
 
     def as_part_of(self, parent: Health | None) -> Health:
         """Return the health of a table with the run of its schema, or without any if that was forgotten."""

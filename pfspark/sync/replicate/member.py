@@ -11,6 +11,7 @@ from dataclasses import dataclass, replace
 from typing import NamedTuple
 
 from pfspark.errors import OtherWriterError, PfsparkError, RefusedError
+from pfspark.model.command_lines import ends_with_remedy
 from pfspark.model.units import counted
 from pfspark.query.syncs.sync_health import Health, TableFacts
 from pfspark.spark import connect
@@ -310,10 +311,10 @@ def _newly_lacks_key(member: Member, shared: Shared, facts: TableFacts | None) -
 def _as_problem(request: Request, notice: str) -> str:
     """Turn a pass's notice about something that it has left out into a message that names the table and ends with a command.
 
-    A notice normally ends with a command in backticks. One that an earlier release has stored does not, so the command that
+    A notice normally ends with a command. One that an earlier release has stored may not, so the command that
     repeats this call is appended.
     """
-    return as_problem(request.name.shown, notice if notice.endswith("`") else f"{notice}. Then {request.commands.repeat()}")
+    return as_problem(request.name.shown, notice if ends_with_remedy(notice) else f"{notice}. Then {request.commands.repeat()}")
 
 
 def _is_absent(observed: Observation) -> bool:

@@ -9,7 +9,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass, replace
 
 from pfspark.errors import OtherWriterError, PfsparkError, RefusedError
-from pfspark.model.command_lines import DECIDE, optional, run, run_sql
+from pfspark.model.command_lines import DECIDE, ends_with_remedy, optional, run, run_sql
 from pfspark.query.syncs.call_limits import Grant
 from pfspark.storage.delta.quoting import identifier
 from pfspark.sync.control.options import DIRECTIONS, Options
@@ -190,8 +190,7 @@ def completing_errors(shown: str, commands: Commands, kind: str = "Table") -> It
             message += f" {error.remedy(commands)}."
         elif AUDIT in message:
             message += f" To see how, {commands.of_lake('audit', '--repair-plan')}."
-        # A message that ends with a backtick and a period already has its command.
-        elif not message.endswith("`."):
+        elif not ends_with_remedy(message):
             message = f"{message.removesuffix(TRY_AGAIN)} When the cause is removed, {commands.retry()}."
         error.args = (message,)
         raise

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import logging
-import shlex
 import uuid
 from typing import cast
 
+from pfspark.model.command_lines import run
 from pfspark.model.constants import Action
 from pfspark.model.edit_ids import APPROVED_TAG, SYNC_DELETION_PREFIX
 from pfspark.model.edit_rows import EditRow
@@ -71,8 +71,8 @@ class Deletions:
             if in_batch and not sync.options.dry_run:
                 store = sync.store
                 where = ("--store", store.name, "--folder", sync.root_path, "--org", store.org, "--lake", store.tables.where)
-                command = shlex.join(("pfspark", "undelete", "--batch", batch, "--recursive", *where))
-                logger.warning("Deleted %s. To undo that, run `%s`.", counted(in_batch, sync.traits.entry_noun), command)
+                command = run("undelete", "--batch", batch, "--recursive", *where)
+                logger.warning("Deleted %s. To undo that, %s.", counted(in_batch, sync.traits.entry_noun), command)
             sync.log()
 
     def undo_rejected(self) -> list[Pair]:

@@ -35,7 +35,7 @@ def advise_feed(plan: Plan) -> None:
     if schema_changes.allows_feed(table.schema):
         logger.warning(
             "Table %s has no change feed, so each pass after an update or a deletion compares all its rows. For faster passes, "
-            "run `ALTER TABLE %s SET TBLPROPERTIES (%s = true)`.", table.name.shown, table.name.sql, CHANGE_FEED,
+            "%s.", table.name.shown, run_sql(f"ALTER TABLE {table.name.sql} SET TBLPROPERTIES ({CHANGE_FEED} = true)"),
         )  # fmt: skip
 
 

@@ -29,6 +29,7 @@ from pfspark.sync.table.life.observation import Observation
 from pfspark.sync.table.notices import Kind, Notice, PassLog
 from pfspark.sync.table.planning.plan import Plan
 from pfspark.sync.table.remedies import as_problem, keep_replicating
+from pfspark.sync.table.rows.row_identity import as_quotation
 from pfspark.sync.table.state.parts import FolderPosition
 from pfspark.sync.table.state.pass_state import State
 
@@ -240,7 +241,7 @@ def _examples(decisions: Decisions, condition: str) -> str:
     first = decisions.evaluator.sized_dataframe(decisions.rows).where(condition).orderBy("key").limit(EXAMPLES)
     if not identity.key_fields:
         return "; ".join(name for (name,) in first.selectExpr(identity.name).collect())
-    values = (F.expr(f"make_valid_utf8(CAST({each} AS STRING))") for each in identity.decoded_key().values())
+    values = (F.expr(as_quotation(f"make_valid_utf8(CAST({each} AS STRING))")) for each in identity.decoded_key().values())
     examples = []
     for key, copies, texts in first.select("key", "copies", F.array(*values)).collect():
         named = zip(identity.key_fields.values(), texts, strict=True)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import uuid
 from collections.abc import Iterator
 
+from pfspark.model.command_lines import run_sql
 from pfspark.model.units import counted
 from pfspark.rules.row_decisions import Wait
 from pfspark.spark.execution.evaluator import FEW_ROWS
@@ -133,5 +134,5 @@ def _undo_advice(observed: Observation, deletions: int) -> Iterator[str]:
     if deletions and table and state and state.table.commit and Wait.SEND not in state.summary.held and observed.user_commits:
         yield (
             f"Deleted {counted(deletions, 'row')}. To undo all changes since the last pass, including those that arrive from "
-            f"other sites, run `{restore_statements(table, state.table.commit)}`."
+            f"other sites, {run_sql(restore_statements(table, state.table.commit))}."
         )

@@ -12,6 +12,7 @@ from pyspark.sql import DataFrame
 from pyspark.sql import functions as F
 
 from pfspark.errors import RefusedError
+from pfspark.model.command_lines import run_sql
 from pfspark.model.units import counted
 from pfspark.rules import row_checks, row_decisions
 from pfspark.rules.row_decisions import ROWS, Wait
@@ -100,7 +101,7 @@ def plan_replacement(observed: Observation, decisions: Decisions) -> Replacement
     if table.is_append_only and not (keeps_rows or _is_inherited_append_only(observed, table, current, source)):
         raise RefusedError(
             f"Table {table.name.shown} cannot be replaced with the replicated one, because its users have made it append-only. "
-            f"Nothing was changed. To allow that, run `{schema_changes.set_statement(table, APPEND_ONLY, 'false')}`."
+            f"Nothing was changed. To allow that, {run_sql(schema_changes.set_statement(table, APPEND_ONLY, 'false'))}."
         )
     return Replacement(table, current, wanted, omitted, comparison, keeps_rows)
 

@@ -12,6 +12,7 @@ from collections.abc import Iterable, Sequence
 from pyspark.sql import types as T
 
 from pfspark.errors import UsageError
+from pfspark.model.command_lines import OPENING
 from pfspark.model.units import did_you_mean
 from pfspark.rules.row_decisions import NULL_KEY
 from pfspark.storage.delta.quoting import field_of, literal
@@ -77,7 +78,7 @@ class RowIdentity:
             return f"concat('a row with the hash ', element_at(split(key, '{_SEPARATOR}'), -2))"
         named = zip(self.key_fields.values(), self.decoded_key().values(), strict=True)
         parts = (f"concat({literal(each.name + '=')}, make_valid_utf8(CAST({value} AS STRING)))" for each, value in named)
-        return f"concat_ws(', ', {', '.join(parts)})"
+        return as_quotation(f"concat_ws(', ', {', '.join(parts)})")
 
     @property
     def description(self) -> str:
@@ -85,7 +86,7 @@ class RowIdentity:
         if not self.key_fields:
             return "'a row'"
         values = ", ".join(f"{literal(each.name)}, {self._values[index]}" for index, each in sorted(self.key_fields.items()))
-        return f"concat('the row with the key ', left(to_json(named_struct({values})), {_SHOWN_CHARS}))"
+        return as_quotation(f"concat('the row with the key ', left(to_json(named_struct({values})), {_SHOWN_CHARS}))")
 
     @property
     def shortened_values(self) -> str:
@@ -95,7 +96,7 @@ class RowIdentity:
             f"concat({literal(each.name + '=')}, coalesce({_shortened(_for_people(value, each.dataType), _VALUE_CHARS)}, 'null'))"
             for value, each in [*zip(self._values, self.schema, strict=True)][: _SHOWN_CHARS // len(", a=")]
         )
-        return _shortened(f"concat_ws(', ', {', '.join(parts)})", _SHOWN_CHARS)
+        return as_quotation(_shortened(f"concat_ws(', ', {', '.join(parts)})", _SHOWN_CHARS))
 
     def decoded_key(self) -> dict[int, str]:
         """Return SQL that decodes each key column from the column `key`, by the column's position in the schema.
@@ -116,6 +117,12 @@ class RowIdentity:
 def is_usable_key(schema: T.StructType, key: Iterable[str]) -> bool:
     """Return whether a portable schema has all these columns, in types that can be a key."""
     return all((field := field_named(schema, name)) and isinstance(field.dataType, _KEY_TYPES) for name in key)
+
+
+def as_quotation(text: str) -> str:
+    """Return SQL for a text from a row as a message quotes it, so that it cannot read like a remedy, even a real one."""
+    escaped = OPENING.replace("`", "\\`")
+    return f"replace({text}, {literal(OPENING)}, {literal(escaped)})"
 
 
 def _for_people(value: str, kind: T.DataType) -> str:

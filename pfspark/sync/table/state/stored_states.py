@@ -11,7 +11,7 @@ from typing import Any
 
 from pydantic import TypeAdapter
 
-from pfspark.model.command_lines import DECIDE
+from pfspark.model.command_lines import DECIDE, offer, remedies_in
 from pfspark.rules.row_decisions import Wait
 from pfspark.sync.table.notices import Kind, Notice
 from pfspark.sync.table.state.pass_state import State
@@ -30,12 +30,15 @@ def to_json(state: State) -> str:
         fields |= nested[part]
     notices = state.summary.notices
     fields |= {"notices": [(each.text, each.rows) for each in notices], "notice_kinds": [each.kind for each in notices]}
+    if remedies := remedies_in(fields["notices"]):
+        fields["remedies"] = remedies
     return json.dumps(fields | {"is_intended": state.is_intended, "layout_version": _LAYOUT_VERSION}, separators=(",", ":"))
 
 
 def from_json(text: str) -> State:
     """Parse a state that this or any earlier release has stored."""
     fields = _completed(json.loads(text))
+    offer(fields.get("remedies", ()))
     stored = zip(fields["notices"], fields["notice_kinds"], strict=True)
     fields["notices"] = [Notice(notice, rows=rows, kind=kind) for (notice, rows), kind in stored]
     return _STATE.validate_python(fields | dict.fromkeys(_PARTS, fields))  # each part ignores the fields of the others
