@@ -69,6 +69,8 @@ class TableConflicts:
 
         if keep not in [*Side]:
             raise UsageError(f"Cannot keep {keep!r}. Use winner or loser.")
+        if where is not None and not where.strip():
+            raise UsageError("The condition is empty. Nothing was changed. Give one, or omit it to settle all conflicts.")
         found, schema = _find_table(self._context, table, org)
         if grant_of(found, schema).direction == "push":
             raise RefusedError(f"This site only receives table {name_of(found)}. Settle its conflicts at a site that sends.")

@@ -14,6 +14,7 @@ from pfspark.content.body_join import as_body_error
 from pfspark.errors import UsageError
 from pfspark.model.units import did_you_mean
 from pfspark.spark.scratch.checkpoint import rebound
+from pfspark.storage.delta.quoting import literal
 from pfspark.storage.failures import as_damage_error
 
 _TOKEN = re.compile(r"""--[^\r\n]*|/\*|[rR]'[^']*'|[rR]"[^"]*"|'(?:\\.|[^'\\])*'|"(?:\\.|[^"\\])*"|(?:`[^`]*`)+|\w+|\S""", re.S)
@@ -69,7 +70,7 @@ class Query:
         """
         frames = {name: rebound(load(name), spark) for name in names if name in self.tables}
         # Spark's grammar allows only a query in parentheses, and gives the user's own CTEs a scope there.
-        text = f"(\n{self.text}\n)"
+        text = f"(\n{as_typed(self.text)}\n)"
         if frames:  # PySpark treats the text as a format string only if there are arguments
             definitions = ", ".join(f"`{name}` AS (SELECT * FROM {{{name}}})" for name in frames)
             text = f"WITH {definitions} " + text.replace("{", "{{").replace("}", "}}")
@@ -91,6 +92,28 @@ class Query:
             return "Invalid query: unexpected end of input. Complete the query and check its parentheses."
         where = f" at line {line}, column {int(position[2]) + 1}" if position and line else ""
         return f"Invalid query{where}: {_summary(error)}"
+
+
+def as_typed(text: str) -> str:
+    r"""Return a user's SQL with the same meaning, in a form in which Spark finds no variable to replace.
+
+    Spark would replace `${x}` even inside quotes, and an unknown variable with nothing. Outside quotes, it is a syntax error now.
+
+    >>> print(as_typed(r"`${a}` IN ('${b}', r'\${c}') -- it's ${d}"))
+    IDENTIFIER('`$\{a}`') IN ('$\{b}', '\\$\{c}') -- it's $ {d}
+    """
+    parts, position = list[str](), 0
+    for token in (each for each in _tokens(text) if "${" in each[0]):
+        parts += text[position : token.start()].replace("${", "$ {"), _escaped(token[0])
+        position = token.end()
+    return "".join(parts) + text[position:].replace("${", "$ {")
+
+
+def _escaped(quoted: str) -> str:
+    """Return a quoted name, a raw string or a string with its variables escaped."""
+    if quoted[0] == "`":
+        return f"IDENTIFIER({literal(quoted)})"
+    return literal(quoted[2:-1]) if quoted[0] in "rR" else quoted.replace("${", "$\\{")
 
 
 @contextmanager

@@ -151,3 +151,11 @@ def test_parquet_output(gap_lake: Lake, capsysbinary: pytest.CaptureFixture[byte
     assert cli.run(["sql", query, "--format", "parquet", "--lake", gap_lake._context.where]) == 0
     table = pq.read_table(pa.BufferReader(capsysbinary.readouterr().out))
     assert table["1.5"].type == pa.decimal128(2, 1) and table["a"].to_pylist() == [[1]]
+
+
+def test_variables_stay_as_they_were_typed(spark):
+    values = r"""'${x}', "${env:HOME}", r'\${x}', '\\${x}', /* ' ${x */ `${y}` -- ${z}"""
+    query = Query.parse(f"SELECT {values}\nFROM (SELECT 'name' AS `${{y}}`)")
+    assert tuple(query.run(spark, (), spark.table).first()) == ("${x}", "${env:HOME}", "\\${x}", "\\${x}", "name")
+    with pytest.raises(UsageError, match="Invalid query"):
+        Query.parse("SELECT 1${x}").run(spark, (), spark.table)

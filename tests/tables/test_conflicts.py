@@ -38,7 +38,8 @@ def test_conflicts_fail_the_check_until_either_side_is_kept(hosts):
         (2, None, "us", "us", []),
         (9, "eu", "us", "us", ["v", "n"]),
     ]
-    assert [eu.lake.settle_conflicts("t", "loser", "id < 9"), eu.lake.settle_conflicts("t")] == [2, 1]
+    assert [command(eu, "t", "--keep", "winner", "--where", each) for each in ("", " ")] == [2, 2]
+    assert [eu.lake.settle_conflicts("t", "loser", "id < 9 AND length('${x}') = 4"), eu.lake.settle_conflicts("t")] == [2, 1]
     assert eu.replicate() == us.replicate() == {"t": {"rows_written": 1, "rows_removed": 1}}
     assert eu["t"].values() == us["t"].values() == {0: "old", 1: "eu", 3: "old", 9: "us"}
     assert eu.failed_check() == us.failed_check() == ""

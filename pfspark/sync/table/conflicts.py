@@ -18,6 +18,7 @@ from pyspark.sql.types import StructField, StructType
 from pfspark import cnset
 from pfspark.errors import UsageError
 from pfspark.query.lookup import Lookup
+from pfspark.query.sql import as_typed
 from pfspark.rules import row_conflicts, row_versions
 from pfspark.spark.data.conversion import struct
 from pfspark.spark.data.relation import Relation
@@ -85,7 +86,8 @@ class Conflicts:
         """Return the identity and hash of each loser whose `listed` row meets an SQL condition, or raise UsageError."""
         try:
             with suppress_error_logs():
-                rows = self._described(with_winners=condition is not None).where(condition or "true").select(f"{_SELECTED}.*")
+                described = self._described(with_winners=condition is not None)
+                rows = (described if condition is None else described.where(as_typed(condition))).select(f"{_SELECTED}.*")
                 return self.listing.lookup.evaluator.run(lazy(rows, row_conflicts.SELECTED, self.reader.count).node)
         except AnalysisException as error:
             raise UsageError(f"Invalid condition {condition!r}: {short_cause(error)}. Nothing was changed.") from error

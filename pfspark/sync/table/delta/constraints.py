@@ -15,6 +15,7 @@ from pyspark.sql import types as T
 
 from pfspark.errors import RefusedError
 from pfspark.model.command_lines import run_sql
+from pfspark.query.sql import as_typed
 from pfspark.spark.runtime.quiet_logging import suppress_error_logs
 from pfspark.storage.delta.quoting import column, identifier, literal
 from pfspark.storage.failures import SPARK_ERRORS, is_process_failure
@@ -162,7 +163,7 @@ def _first_violating_row(
     identity = RowIdentity(schema, key, [*map(column, schema.names)])
     with suppress_error_logs():
         named = rows.select(*columns.value_names(schema)).toDF(*schema.names)
-        found = named.where(is_violated).selectExpr(identity.description).limit(1).collect()
+        found = named.where(as_typed(is_violated)).selectExpr(identity.description).limit(1).collect()
     return next((description for (description,) in found), None)
 
 

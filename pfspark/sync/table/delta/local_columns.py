@@ -14,6 +14,7 @@ from pyspark.sql.types import StructField, StructType
 
 from pfspark.errors import RefusedError
 from pfspark.model.command_lines import run_sql
+from pfspark.query.sql import as_typed
 from pfspark.rules import row_instances
 from pfspark.spark.scratch.checkpoint import rebound
 from pfspark.storage.delta.quoting import column
@@ -92,7 +93,7 @@ def _matched_columns(table: UserTable, writes: Writes) -> StructType:
 
 def _default(field: StructField) -> Column:
     """Return the value that a new row gets in a local column."""
-    return F.expr(field.metadata.get(DEFAULT_EXPRESSION, "NULL")).cast(field.dataType)
+    return F.expr(as_typed(field.metadata.get(DEFAULT_EXPRESSION, "NULL"))).cast(field.dataType)
 
 
 def named(alias: str, field: StructField) -> Column:
