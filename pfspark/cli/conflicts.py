@@ -27,11 +27,19 @@ def show_conflicts(lake: Lake, table: str, org: str | None, form: Format | None,
         screen.note((f"Table {table} has no conflicts.", "dim"))
     else:
         print_rows(lake, _in_pairs(found), None)
-        winner, loser = (
-            run("tables", "conflicts", table, "--keep", each, *optional(org=org, lake=lake._context.tables.where))
-            for each in ("winner", "loser")
-        )
-        screen.print_problem(f"Table {table} has these conflicts. To keep the winners, {winner}. To keep the losers, {loser}.")
+        screen.print_problem(f"Table {table} has these conflicts. {_remedies(lake, table, org)}")
+
+
+def _remedies(lake: Lake, table: str, org: str | None) -> str:
+    """Return the sentences that say how to settle a table's conflicts, with only the commands that this site accepts."""
+    from pfspark.lake.conflicts import obstacle_to_settling
+
+    def keep(*arguments: str) -> str:
+        return run("tables", "conflicts", table, "--keep", *arguments, *optional(org=org, lake=lake._context.tables.where))
+
+    if obstacle := obstacle_to_settling(lake._context, table, org):
+        return obstacle
+    return f"To keep the winners, {keep('winner')}. To keep the losers, {keep('loser')}."
 
 
 def _in_pairs(conflicts: DataFrame) -> DataFrame:

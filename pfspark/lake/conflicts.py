@@ -60,7 +60,7 @@ class TableConflicts:
             OtherWriterError: If the table's conflicts are being settled in this lake.
         """
         from pfspark.lake.editing.sync_store import open_recorded_store
-        from pfspark.query.syncs.table_overview import grant_of, name_of
+        from pfspark.query.syncs.table_overview import name_of
         from pfspark.rules.row_conflicts import Side
         from pfspark.sync.control.exclusion import exclusive
         from pfspark.sync.table.conflicts import read_conflicts
@@ -72,12 +72,9 @@ class TableConflicts:
         if where is not None and not where.strip():
             raise UsageError("The condition is empty. Nothing was changed. Give one, or omit it to settle all conflicts.")
         found, schema = _find_table(self._context, table, org)
-        if grant_of(found, schema).direction == "push":
-            raise RefusedError(f"This site only receives table {name_of(found)}. Settle its conflicts at a site that sends.")
+        if obstacle := _obstacle(self._context, found, schema):
+            raise RefusedError(obstacle)
         store = open_recorded_store(self._context, found)
-        name, spec = store.declared_table()
-        if not spec.of(name).has_writer(store.name):
-            raise RefusedError(f"This site is not a writer of table {name_of(found)}. Settle its conflicts at one that is.")
         scope = {"org": store.org, "store": store.name, "endpoint": f"conflicts of {found.target}"}
         with exclusive(store.tables, scope), reporting_failures(f"The conflicts of table {name_of(found)} cannot be settled"):
             with store.new_pass():
@@ -92,6 +89,24 @@ def list_conflicts(context: LakeContext, org: str, store: str, folder: str, path
 
     with reporting_failures(f"The conflicts of folder {path} cannot be listed"):
         return read_conflicts(context.lookup(None, org), org, store, folder, path).listed(with_winners=winners)
+
+
+def obstacle_to_settling(context: LakeContext, table: str, org: str | None) -> str | None:
+    """Return why this site may not settle a table's conflicts, and where to do that, or None if it may."""
+    return _obstacle(context, *_find_table(context, table, org))
+
+
+def _obstacle(context: LakeContext, table: Health, schema: Health | None) -> str | None:
+    from pfspark.lake.editing.sync_store import open_recorded_store
+    from pfspark.query.syncs.table_overview import grant_of, name_of
+
+    if grant_of(table, schema).direction == "push":
+        return f"This site only receives table {name_of(table)}. Settle its conflicts at a site that sends."
+    store = open_recorded_store(context, table)
+    name, spec = store.declared_table()
+    if not spec.of(name).has_writer(store.name):
+        return f"This site is not a writer of table {name_of(table)}. Settle its conflicts at one that is."
+    return None
 
 
 def _find_table(context: LakeContext, table: str | os.PathLike[str], org: str | None) -> tuple[Health, Health | None]:

@@ -18,6 +18,7 @@ import pyarrow.compute as pc
 
 from pfspark.errors import RefusedError, UsageError
 from pfspark.lake.wrappers.recent_checks import recent
+from pfspark.model.command_lines import run
 from pfspark.model.constants import MAX_TIME, REPLICA_PREFIX, REVISION_ACTIONS
 from pfspark.model.output_schemas import JsonRecord
 from pfspark.model.round_tokens import parse_round
@@ -248,8 +249,8 @@ class LakeContext:
         """Raise RefusedError if one of the stores is retired."""
         for store in stores:
             if self.directory("stores")[org, store]["retired"]:
-                command = f"`pfspark store set {store} --not-retired`"
-                raise RefusedError(f"Store {store} is retired. Use another store, or reactivate it with {command}.")
+                command = run("store", "set", store, "--not-retired")
+                raise RefusedError(f"Store {store} is retired. Use another store. To reactivate it, {command}.")
 
     def hosts(self, org: str) -> Hosts | None:
         """Return the hosts of an organization, or None if it runs in one lake or does not exist."""

@@ -9,6 +9,7 @@ from typing import NamedTuple
 
 from pfspark.errors import LakeError, NoLakeError, RefusedError, UsageError, ViolationError
 from pfspark.maintenance.audit import content_violations
+from pfspark.model.command_lines import run
 from pfspark.model.constants import RoundKind
 from pfspark.model.output_schemas import JsonRecord
 from pfspark.model.schemas import OPTIONAL_TABLES
@@ -122,9 +123,10 @@ def _has_round(snapshot: Snapshot, number: int, digest: str) -> bool:
 def _verify(source: Tables, target: Tables, materializer: Materializer) -> None:
     if failed := content_violations(target, materializer):
         found = "; ".join(f"{each['id']}{' in ' + each['sample'] if each['sample'] else ''}" for each in failed)
+        audit = run("audit", "--lake", source.where)
         raise ViolationError(
-            f"The backup at {target.where} was written, but fails these checks: {found}. Run `pfspark audit --lake "
-            f"{source.where}`. If that finds nothing, the copy is damaged: back up into a new location."
+            f"The backup at {target.where} was written, but fails these checks: {found}. To check the original, {audit}. "
+            "If that finds nothing, the copy is damaged: back up into a new location."
         )
 
 

@@ -75,7 +75,7 @@ def test_set_reads_operations_from_stdin() -> None:
 ERROR_CASES: list[tuple[list[str], int, str]] = [
     (["set", "union", "A:1x", "B:2"], 1, "column 3: unexpected '1x'. Use a number or a range"),
     (["set", "unoin", "A:1", "B:2"], 2, "operation 'unoin'. Did you mean 'union'? Use union, subtract, intersect or contains"),
-    (["set", "union", "A:1"], 2, "`pfspark set union` requires two sets"),
+    (["set", "union", "A:1"], 2, "The operation union requires two sets"),
     (["set", "-", "A:1"], 2, "reads its sets from standard input"),
     (["plya"], 2, "No such command 'plya'"),
     (["set", "--fast"], 2, "No such option: --fast"),

@@ -84,7 +84,7 @@ def test_backdated_edit_and_misspelled_item_are_reported(run: Callable[..., str]
         "hallo",
         *at_sales,
         code=2,
-        stderr="Unknown item or change number 'hallo' in /Sales. Did you mean 'hello'? Run `pfspark items",
+        stderr="Unknown item or change number 'hallo' in /Sales. Did you mean 'hello'? To list the items, run `pfspark items",
     )
     assert {line["store"] for line in run_json(run, "folder", "list", "--store", "PFS2", "--lake", lake)} == {"PFS2"}
 

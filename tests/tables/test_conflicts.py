@@ -93,7 +93,7 @@ def test_kept_winner_still_wins_against_an_earlier_edit_that_arrives_later(spark
 
 
 @pytest.mark.exhaustive
-def test_one_of_several_losers_must_be_chosen_at_a_site_that_sends(spark, tmp_path):
+def test_one_of_several_losers_must_be_chosen_at_a_site_that_sends(spark, tmp_path, capsys):
     with schemas(spark, tmp_path, "eu", "us", "ap", "ro") as (*writers, ro):
         eu, us, _ = writers
         eu["t"].create(ROWS), eu.replicate(keys={"t": "id"}), ro.replicate(direction="receive"), settle(*writers)
@@ -103,6 +103,7 @@ def test_one_of_several_losers_must_be_chosen_at_a_site_that_sends(spark, tmp_pa
         settle(*writers, ro)
         with pytest.raises(RefusedError, match="only receives"):
             ro.lake.settle_conflicts("t")
+        assert command(ro) == 0 and "only receives" in (printed := capsys.readouterr().err) and "--keep" not in printed
         with pytest.raises(RefusedError, match="several versions have lost: id=1"):
             us.lake.settle_conflicts("t", "loser")
         with pytest.raises(UsageError, match="Invalid condition"):

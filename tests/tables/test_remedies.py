@@ -303,3 +303,13 @@ def test_commands_beside_a_watch_are_those_that_its_lock_allows():
     stopped = "stop the watch and run `pfspark replicate s --table t --key "
     assert commands.with_key(("b",)).reseed() == f"{stopped}t=b --reseed --lake lake`"
     assert commands.repeat("--no-wait") == f"{stopped}t=a --no-wait --lake lake`"
+
+
+def test_site_that_is_no_writer_is_offered_no_command_that_sends():
+    options = Options("receive", (), True, False, None, False, False, False, True)
+    commands = Commands(("replicate", "s"), "lake", options, "t", is_writer=False)
+    sending = commands.reseed(), commands.sending_all().repeat(), commands.with_direction("send").repeat()
+    assert {command for each in sending for _, command in split_remedies(each)} == {"pfspark show --lake lake"}
+    refill = "pfspark replicate s --table t --direction receive --refill --lake lake"
+    assert [command for _, command in split_remedies(commands.choices())] == [refill, "pfspark show --lake lake"]
+    assert "--reseed" not in commands.reseed_there() and "--reset" in commands.repeat("--reset")

@@ -39,7 +39,7 @@ def sets(
             raise UsageError(f"Unexpected argument {a!r}. `pfspark set -` reads its sets from standard input.")
         raise typer.Exit(_run_from_stdin(json))
     if a is None or b is None:
-        raise UsageError(f"Missing argument. `pfspark set {verb}` requires two sets, such as PFS1:1-5 PFS1:3.")
+        raise UsageError(f"Missing argument. The operation {verb} requires two sets, such as PFS1:1-5 PFS1:3.")
     _print_result(cntext.run_set(verb, a, b), json)
 
 

@@ -29,6 +29,7 @@ from pfspark.lake.editing.edit_writer import append_edits
 from pfspark.lake.hosts import check_hierarchy_is_current, check_peers
 from pfspark.lake.reading.snapshots import open_reader
 from pfspark.lake.record_queries import query_records
+from pfspark.model.command_lines import run
 from pfspark.model.constants import HIERARCHY, HIERARCHY_ACTIONS, Action, ReplicaStatus
 from pfspark.model.output_schemas import JsonRecord
 from pfspark.model.units import counted, unknown_name
@@ -285,7 +286,7 @@ def _blockers(context: LakeContext, lookup: Lookup, org: str, pruning: str | Non
     remote = hosts.stores.keys() - {*hosts.stores_of(hosts.local)}
     return _retirement_blockers(Lookup(state), org, pruning, remote) | {
         store: f"its host, {host}, cannot be read, so its replicas and waiting edits are unknown; "
-        f"run `pfspark drain {store}` to see what it last reported"
+        f"{run('drain', store)} to see what it last reported"
         for store, host in host_queries.unread_stores(state, org).items()
     }
 
@@ -438,7 +439,7 @@ def _retirement_blockers(lookup: Lookup, org: str, pruning: str | None = None, r
     return {
         each: f"it has {counted(replica_counts[each], 'replica')} and {counted(edit_counts[each], 'edit')} waiting"
         + (f", and is due to receive {counted(incoming_counts[each], 'more folder')}" if each in incoming_counts else "")
-        + f"; run `pfspark drain {each}` to see how to empty it"
+        + f"; {run('drain', each)} to see how to empty it"
         for each in sorted({*replica_counts, *edit_counts, *incoming_counts})
     }
 

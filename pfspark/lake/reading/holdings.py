@@ -9,6 +9,7 @@ from pyspark.sql import DataFrame
 from pyspark.sql import functions as F
 
 from pfspark.errors import RefusedError
+from pfspark.model.command_lines import run
 from pfspark.model.output_schemas import JsonRecord
 from pfspark.model.units import counted
 from pfspark.query.folders import folder_refs
@@ -51,7 +52,7 @@ class Holdings:
         if self.replicas and store not in names.active_stores:
             raise RefusedError(
                 f"Cannot drain {store}: it is retired with {counted(len(self.replicas), 'replica')}. "
-                f"Run `pfspark store set {store} --not-retired` first."
+                f"First {run('store', 'set', store, '--not-retired')}."
             )
         names.prefetch(row["folder"] for row in self.replicas)
         self.replicas.sort(key=self._path)

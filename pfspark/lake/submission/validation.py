@@ -14,6 +14,7 @@ from pyspark.sql import functions as F
 from pfspark.errors import RefusedError, UsageError
 from pfspark.lake.context import LakeContext
 from pfspark.lake.submission.columns import EXAMPLE_CHARS, EXAMPLES, described
+from pfspark.model.command_lines import run
 from pfspark.model.constants import Action, Reason
 from pfspark.model.keys import EDIT_KEY, EDIT_ORDER, REPLICA_KEY
 from pfspark.model.units import did_you_mean, short_repr
@@ -99,7 +100,7 @@ def _folder_problems(
 
 def _unknown_folder(lookup: Lookup, org: str, store: str, example: str) -> str:
     suggestion = did_you_mean(example, folder_refs.similar_paths(lookup, org, store, example))
-    return f"an unknown or deleted folder.{suggestion} Run `pfspark folders --store {store}` to list the folders."
+    return f"an unknown or deleted folder.{suggestion} To list the folders, {run('folder', 'list', '--store', store)}."
 
 
 def with_item_problems(lookup: Lookup, org: str, store: str, edits: DataFrame) -> DataFrame:

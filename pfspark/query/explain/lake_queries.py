@@ -11,6 +11,7 @@ from pyspark.sql import DataFrame
 from pyspark.sql import functions as F
 
 from pfspark.errors import UsageError
+from pfspark.model.command_lines import run
 from pfspark.model.constants import Hop, RoundKind
 from pfspark.model.intermediate_schemas import INTERMEDIATE_SCHEMAS
 from pfspark.model.output_schemas import JsonRecord
@@ -126,7 +127,8 @@ def _unknown_item(reader: SnapshotReader, questions: DataFrame, folder: str, ite
     state = reader.replication
     names = state.evaluator.collect(subjects.similar_names(questions, changes=state.node("changes")))["name"].to_pylist()
     problem = f"Unknown item or change number {item!r} in {folder}.{did_you_mean(item, names)}"
-    return UsageError(f"{problem} Run `pfspark items --folder {folder}` to list the items.")
+    listing = run("items", "--folder", folder, "--lake", reader.snapshot.tables.where)
+    return UsageError(f"{problem} To list the items, {listing}.")
 
 
 def trace_item(

@@ -7,6 +7,7 @@ from dataclasses import dataclass, field, replace
 from typing import Any
 
 from pfspark.errors import LakeError, NewerFormatError, NoLakeError, UsageError
+from pfspark.model.command_lines import run
 from pfspark.model.units import show_duration
 from pfspark.replication.directory import DIRECTORY, policy_of
 from pfspark.replication.hosts.polling import READ_ERRORS, TIMEOUT_VARIABLE, KnownDigests, PeerLedger, Poller, peer_timeout
@@ -276,9 +277,10 @@ def _check_our_cursor(peer: Peer, digests: Mapping[int, str]) -> Peer:
 
 def _name_in_use(peer: str, local: str) -> str:
     """Return the message for a new lake whose host name a peer knows from another lake."""
+    rejoin = run("init", "--from", "FILE", "--host", local, "--rejoin")
     return (
         f"Host {peer} knows another lake under the name {local}, so this lake cannot replicate with it. To replace a lost lake, "
-        f"run `pfspark init --from FILE --host {local} --rejoin` in an empty location. If this lake already has items, keep it: "
+        f"{rejoin} in an empty location. If this lake already has items, keep it: "
         "they may be the only copies. Transfer them with `pfspark export` and `pfspark import`."
     )
 

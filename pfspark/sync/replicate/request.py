@@ -68,7 +68,8 @@ class SchemaRequest:
     def commands_for(self, name: str) -> Commands:
         """Return the builder of the commands that messages suggest, narrowed to one table. `name` is in lower case."""
         permission = self.permissions.of(name)
-        return replace(self.commands, table=name, key=permission.key, options=permission.options, usual=permission.usual)
+        commands = replace(self.commands, table=name, key=permission.key, options=permission.options, usual=permission.usual)
+        return replace(commands, is_writer=permission.is_writer)
 
     def problem(self, name: str, cause: str, remedy: str) -> str:
         """Return the message for a table that is skipped. `cause` and `remedy` are clauses, which it joins into sentences."""

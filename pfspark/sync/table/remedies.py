@@ -44,6 +44,7 @@ class Commands:
         default: What the command may do if there were no earlier calls.
         runs_rounds: Whether the command exchanges changes with the other sites by itself.
         is_changed: Whether the key or the options differ from the user's, so that a running watch cannot do the same.
+        is_writer: Whether this site's file lets it send the table. Otherwise no command that is meant to send it is offered.
     """
 
     call: tuple[str, ...]
@@ -56,12 +57,16 @@ class Commands:
     default: Grant = Grant()
     runs_rounds: bool = True
     is_changed: bool = False
+    is_writer: bool = True
 
     def repeat(self, *flags: str) -> str:
         """Return the user's command for this table, plus `flags`, but without one-off flags such as --reseed.
 
         A watch holds the lock. It repeats its own call and accepts repairs, but must be stopped for any other command.
         """
+        is_meant_to_send = self.options.sends and (not self.options.receives or not {"--reseed", "--reset"}.isdisjoint(flags))
+        if is_meant_to_send and not self.is_writer:
+            return f"first apply a file that lists this site among the writers. To print the present one, {self.of_lake('show')}"
         # `_BESIDE_WATCH` has the flags that can be used without stopping it.
         is_beside_watch = self.options.watch and not self.is_changed and {*flags} <= _BESIDE_WATCH
         if is_beside_watch and not flags:
@@ -98,13 +103,17 @@ class Commands:
 
     def sending_all(self) -> Commands:
         """Return a copy whose commands send changes and deletions. They receive only if the user's call does."""
-        options = replace(self.options, direction="both" if self.options.receives else "send", delete=True)
+        options = replace(self.options, direction="both" if self.options.receives and self.is_writer else "send", delete=True)
         return replace(self, options=options, is_changed=self.is_changed or options != self.options)
 
     def reseed(self) -> str:
         """Return the call that replaces the tables of the other sites with this one."""
         # A reseed must send, so a call that only receives gets the direction "both".
         return (self if self.options.sends else replace(self, options=self.with_direction("both").options)).repeat("--reseed")
+
+    def reseed_there(self) -> str:
+        """Return how to `reseed` at a site that the sentence has told the user to choose."""
+        return self.reseed() if self.is_writer else "reseed it there, if that site is one of its writers"
 
     def of_lake(self, *arguments: str) -> str:
         """Return another pfspark command for the same lake."""
@@ -116,9 +125,12 @@ class Commands:
 
     def choices(self) -> str:
         """Return the sentences that offer the three repairs of a table, starting with the one that changes no other site."""
+        refill = f"To discard its rows, and take the replicated ones, {self.repeat('--refill')}."
+        if not self.is_writer:
+            return f"{refill} To send its rows instead, {self.reseed()}."
         return (
-            f"To discard its rows, and take the replicated ones, {self.repeat('--refill')}. To merge both, which sends the rows "
-            f"that only this table has and overwrites each differing one here, {self.with_direction('both').repeat('--reset')}. "
+            f"{refill} To merge both, which sends the rows that only this table has and overwrites each differing one here, "
+            f"{self.with_direction('both').repeat('--reset')}. "
             f"To keep this table, and replace those of the other sites with it, {self.reseed()}."
         )
 

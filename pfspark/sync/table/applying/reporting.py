@@ -137,10 +137,11 @@ def row_notices(decisions: Decisions, held: Held, observed: Observation) -> Iter
     """
     request = observed.request
     totals, options, commands = decisions.totals, observed.options, request.commands
+    sending = commands.with_direction("both") if request.is_writer and not options.sends else commands.sending_all()
     remedies = {
         "repeat": commands.repeat(),
         "refill": commands.repeat("--refill"),
-        "both": commands.sending_all().repeat() if options.sends else commands.with_direction("both").repeat(),
+        "both": sending.repeat(),
         # Without a key, a corrected row would be a new one, which the other sites get beside the original.
         "repair": f"Correct the rows here, or change them at another site, and then {commands.repeat()}"
         if decisions.subject.key

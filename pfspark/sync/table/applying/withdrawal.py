@@ -43,7 +43,7 @@ def describe_fork(fork: Fork, commands: Commands) -> Notice:
     """Return the notice for a table whose changes wait until a fork has ended."""
     store = generations.store_of(fork.writer)
     cause = f"the changes of site {store} must wait, because it was restored and has sent others before it could catch up"
-    if_stuck = f"If that fails, choose the site whose table all others are to get, go there and {commands.reseed()}"
+    if_stuck = f"If that fails, choose the site whose table all others are to get, go there and {commands.reseed_there()}"
     merges = f"Once it has caught up, its next call that sends merges both. {keep_replicating(commands)}"
     return Notice(cause, f"{merges}. {if_stuck}")
 

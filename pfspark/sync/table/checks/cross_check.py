@@ -96,7 +96,7 @@ def _difference(ours: TableSum, theirs: TableSum, earlier: Difference | None, st
     """Describe that this table differs from that of another `store`. An `earlier` finding supplies the time since when."""
     problem = (
         f"it differs from the table of site {store}, although both have applied the same changes. If a verification finds "
-        f"nothing at either site, go to the one with the right rows and {commands.reseed()}. First, go to each site and "
+        f"nothing at either site, go to the one with the right rows and {commands.reseed_there()}. First, go to each site and "
         f"{commands.repeat('--verify')}"
     )
     return Difference(

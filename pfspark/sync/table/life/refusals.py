@@ -33,9 +33,10 @@ def refuse_table(
     """
     name, commands = request.name.shown, request.commands
     if change is Change.DROPPED:
+        sending = "If you create it with other rows, --reseed then gives them to all sites, and --reset merges both. "
         return RefusedError(
-            f"Table {name} was dropped. Nothing was changed. If you create it with other rows, --reseed then gives them to all "
-            f"sites, and --reset merges both. To create it with the replicated rows, {commands.repeat('--refill')}."
+            f"Table {name} was dropped. Nothing was changed. {sending if request.is_writer else ''}To create it with the "
+            f"replicated rows, {commands.repeat('--refill')}."
         )
     if change is Change.INCOMPATIBLE and table and recorded:
         return RefusedError(
