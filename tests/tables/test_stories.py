@@ -65,6 +65,18 @@ def rejected_later_overwrite(result):
     ]  # fmt: skip
 
 
+def reserved_by_merge(column, properties):
+    """Delta's MERGE fails on a column with this name. Each site then changes rows beside those that the other has written."""
+    rows = {0: "us", 2: "eu", 3: "old", 8: "us", 9: "new"}
+    return [
+        *copied(f"SELECT int(id), 'old' AS {column} FROM range(0, 4, 1, 1)", properties),
+        eu.runs("DELETE FROM $t WHERE id = 1", f"UPDATE $t SET {column} = 'eu' WHERE id = 2", "INSERT INTO $t VALUES (9, 'new')"),
+        eu.calls(), us.runs(f"UPDATE $t SET {column} = 'us' WHERE id = 0"), us.calls(), us.reports(None),
+        us.runs("INSERT INTO $t VALUES (8, 'us')"), us.calls(), us.counts(rows_sent=1),
+        eu.calls(), *both_have(rows), eu.calls(), eu.counts(),
+    ]  # fmt: skip
+
+
 # fmt: off
 UNASKED_WRITES = {
     "first pass with differing rows is held": [
@@ -203,6 +215,7 @@ REBUILDS = {
 }
 
 DEFINITIONS = {
+    "column with a name that MERGE reserves": reserved_by_merge("_row_dropped_", KEYED),
     "rebuild shortens no retention, and a reserved name gets no feed": [
         *copied("SELECT 1 AS id, 'old' AS __is_cdc", {"pfspark.key": "id"} | retentions(60)),
         eu.rebuilds("SELECT 1 AS id, 'old' AS __is_cdc", {"pfspark.key": "id"} | retentions(90)), eu.calls(),
@@ -223,6 +236,8 @@ DEFINITIONS = {
 }
 
 FURTHER_CASES = {
+    "reserved column without a key": reserved_by_merge("_source_row_present_", FEED),
+    "reserved column without a feed": reserved_by_merge("_Target_Row_Present_", {"pfspark.key": "id"}),
     "rejected overwrite gives back the unsent edits without a key": rejected_overwrite_of_unsent_edits({}, "INSERT OVERWRITE $t"),
     "rejected rebuild gives back the unsent edits":
         rejected_overwrite_of_unsent_edits(KEYED, "CREATE OR REPLACE TABLE $t USING delta AS"),

@@ -231,16 +231,17 @@ def _intention(decisions: Decisions, table: TableView | None) -> Intention:
 def _write_rows(plan: Plan, decisions: Decisions, table: TableView | None, writes: Writes) -> None:
     """Write the changes in one commit, by creating the table, appending to it or merging into it.
 
-    An append is used if other writers abort each MERGE, for insertions into a table without a key, and for the first rows of a
-    table that the sync has created. Raise TableChangedError if another site's rebuild arrives for a table without a key that has
-    just been overwritten here too, because that could double its rows.
+    An append is used if other writers abort each MERGE, for insertions into a table that has no key or takes no MERGE, and for
+    the first rows of a table that the sync has created. Raise TableChangedError if another site's rebuild arrives for a table
+    without a key that has just been overwritten here too, because that could double its rows.
     """
     only_inserts = not (decisions.totals.overwritten or decisions.totals.removed)
     if table is None:
         return create_filled(plan.observed.request.name, writes)
     if plan.receives_rebuild and not writes.key and table.has_been_overwritten():  # it may have the same rows already
         raise TableChangedError
-    if plan.only_appends or (only_inserts and not writes.key) or (table.is_unwritten and is_created_by_sync(table)):
+    needs_no_merge = only_inserts and not (writes.key and table.can_be_merged)
+    if plan.only_appends or needs_no_merge or (table.is_unwritten and is_created_by_sync(table)):
         return table.append(writes)
     return table.merge(writes)
 

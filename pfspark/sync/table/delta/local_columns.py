@@ -74,7 +74,7 @@ def with_local_values(table: UserTable, writes: Writes, present: DataFrame, fiel
     if writes.key and not present.groupBy("hash").count().where("count > 1").join(new, "hash", "left_semi").isEmpty():
         raise _cannot_keep(table, "several of its rows have the same key", "Delete all but one row of each key")
     values = (
-        F.when(F.isnotnull("is_present"), F.col(alias)).otherwise(_default(each)).alias(alias) for alias, each in fields.items()
+        F.when(F.isnotnull("is_present"), F.col(alias)).otherwise(default_of(each)).alias(alias) for alias, each in fields.items()
     )
     return new.join(present, ["hash"] if writes.key else ["hash", "position"], "left").select(*names, *values)
 
@@ -91,7 +91,7 @@ def _matched_columns(table: UserTable, writes: Writes) -> StructType:
         raise _cannot_keep(table, f"its rows cannot be paired with the replicated ones: {error}") from error
 
 
-def _default(field: StructField) -> Column:
+def default_of(field: StructField) -> Column:
     """Return the value that a new row gets in a local column."""
     return F.expr(as_typed(field.metadata.get(DEFAULT_EXPRESSION, "NULL"))).cast(field.dataType)
 

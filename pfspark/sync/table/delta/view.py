@@ -18,7 +18,7 @@ from pfspark.spark.data.relation import Relation
 from pfspark.spark.execution.evaluator import Evaluator
 from pfspark.spark.runtime.quiet_logging import suppress_error_logs
 from pfspark.storage.failures import short_cause
-from pfspark.sync.table.delta import layout_changes, layouts, log_files, overwriting, row_lookup, table_writes
+from pfspark.sync.table.delta import layout_changes, layouts, log_files, overwriting, row_lookup, table_writes, unmerged_writes
 from pfspark.sync.table.delta.layouts import Layout
 from pfspark.sync.table.delta.user_table import UserTable
 from pfspark.sync.table.delta.writes import Writes
@@ -111,7 +111,12 @@ class TableView(UserTable):
 
     def merge(self, writes: Writes) -> None:
         """Insert, update and delete rows in one commit, unless one of them is no longer as expected."""
-        table_writes.merge(self, writes)
+        (table_writes.merge if self.can_be_merged else unmerged_writes.apply)(self, writes)
+
+    @property
+    def can_be_merged(self) -> bool:
+        """Whether Delta's MERGE can write it. Otherwise `merge` has to write all its rows again."""
+        return not unmerged_writes.has_reserved_column(self)
 
     def overwrite(self, writes: Writes, *, current: Layout, wanted: Layout, expected: Checksum | None) -> None:
         """Replace all rows and columns in one commit, after removing the constraints and properties that could refuse them.
