@@ -30,7 +30,9 @@ class TableConflicts:
 
         Returns:
             The table's columns, followed by `_store` (the site at which the version was made), `_at` (the time of its commit) and
-            `_deleted`. A deletion has only its key columns.
+            `_deleted`. A deletion has only its key columns. So has a loser that a later change or a reseed has superseded. While
+            there is one, two more columns follow, which are null for the others: `_superseded_key` (its key as text) and
+            `_table_version` (the version of the table at `_store` that has its values). Its `_winner` is null.
 
         Raises:
             UsageError: If no replicated table has that name, or several do.
@@ -56,7 +58,8 @@ class TableConflicts:
 
         Raises:
             UsageError: If no replicated table has that name, several do, or a value is invalid.
-            RefusedError: If losers are to be kept and a row has several, or if this site does not send the table.
+            RefusedError: If losers are to be kept and one is superseded or a row has several, or if this site does not send the
+                table.
             OtherWriterError: If the table's conflicts are being settled in this lake.
         """
         from pfspark.lake.editing.sync_store import open_recorded_store

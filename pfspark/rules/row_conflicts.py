@@ -34,6 +34,12 @@ def with_several_losers(selected: DataFrame) -> DataFrame:
     return selected.groupBy("key").agg(F.count_distinct(F.struct("hash")).alias("losers")).where("losers > 1").select("key")
 
 
+@rule("key string")
+def keys_of(selected: DataFrame, others: DataFrame) -> DataFrame:
+    """Return the keys of two sets of `SELECTED` versions, each once."""
+    return selected.select("key").union(others.select("key")).distinct()
+
+
 @rule(CONTESTED)
 def chosen_versions(contested: DataFrame, *, selected: DataFrame, keep: Side) -> DataFrame:
     """Return the `CONTESTED` keys that have a `SELECTED` loser, with the version to keep as their `winner`."""

@@ -42,7 +42,7 @@ _SENT = f"struct<{row_versions.declared(':', without=['origin', 'hash'])}>"
 _DECISIONS = (
     f"{RECORD}, {AS_STORED}, current bigint, copies bigint, edit string, action string, sent {_SENT}, needs_values boolean, "
     "is_updated boolean, had_row boolean, target bigint, contradicts_feed boolean, was_present boolean, conflicts int, "
-    "is_discarded boolean"
+    f"is_discarded boolean, superseded_losers array<{ROW_VERSION}>"
 )
 
 
@@ -254,7 +254,8 @@ def decide(
     unsettled = checked.where(f"not ({is_settled}) or resend_above is not null")
     before = unsettled.withColumn("had_seen", _had_seen(mode))
     known = _with_versions(before, F.col("version"), F.col("more"), mode)
-    with_own = _with_edits(known, mode).withColumn("own", F.when(_is_sent(), _own_version()))
+    own = {"own": F.when(_is_sent(), _own_version()), "superseded_losers": _superseded_losers(mode)}
+    with_own = _with_edits(known, mode).withColumns(own)
     resolved = _with_versions(with_own, F.col("own"), F.lit(None), mode)
     return _with_records(_with_actions(resolved, mode), mode)
 
@@ -288,6 +289,18 @@ def _own_version() -> Column:
     """Return the version that is `sent`, completed with the writer's label and the hash of the row."""
     sources = {"origin": "writer", "hash": "current"}
     return F.struct(*(F.col(sources.get(name, f"sent.{name}")).alias(name) for name in (*row_versions.FIELDS, "predecessors")))
+
+
+def _superseded_losers(mode: Mode) -> Column:
+    """Return the losers that the version which is `sent` supersedes, although the user has neither edited nor restored them."""
+    if mode.shape is not Shape.GENERAL:
+        return F.lit(None).cast(f"array<{ROW_VERSION}>")
+
+    def is_superseded(loser: Column) -> Column:
+        return (loser["origin"] == F.col("writer")) | predecessors.covers(or_empty(F.col("sent.predecessors")), loser)
+
+    superseded = F.filter(row_versions.losers_unlike("hash", "current"), is_superseded)
+    return F.when(_is_sent() & F.col("losers").isNotNull(), superseded).cast(f"array<{ROW_VERSION}>")
 
 
 def _had_seen(mode: Mode) -> Column:

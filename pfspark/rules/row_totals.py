@@ -36,6 +36,7 @@ class Totals:
         invalid_rows: The number of rows whose key is null or not unique.
         undone_deletions: The number of unsent deletions whose rows are written again, because another site has changed them.
         needless_deletions: The number of unsent deletions that cease to wait, because another site has made them too.
+        superseding_edits: The number of sent versions that supersede the loser of a conflict.
         added_hashes: The sum of the hashes of the rows that are written.
         removed_hashes: The sum of the hashes of the rows that are overwritten or removed.
         counted_rows: By how much the rows of the table's checksum grow, and `counted_hashes` the sum of their hashes.
@@ -61,6 +62,7 @@ class Totals:
     oversized: int = _count_if(f"edit = '{Edit.OVERSIZED}'")
     new_rows: int = _count_if(f"{_IS_EDITED} and current is not null and startswith(waited_for, '{Wait.SEND}') is not true")
     shown_edits: int = _count_if(f"edit = '{Edit.SENT}' and current is not null and action is null")
+    superseding_edits: int = _count_if("superseded_losers is not null and size(superseded_losers) > 0")
 
     # The folder's winners
     written: int = _count_if(f"action = '{RowAction.WRITE}'")

@@ -11,6 +11,8 @@ predecessor lists (`superseded`). The last two are null in the usual case, which
 from __future__ import annotations
 
 from collections.abc import Collection
+from functools import reduce
+from operator import and_
 
 from pyspark.sql import Column, DataFrame
 from pyspark.sql import functions as F
@@ -55,10 +57,16 @@ def heads() -> Column:
     return F.concat(F.array_compact(F.array("winner")), or_empty(F.col("losers")))
 
 
+def losers_unlike(*hashes: str) -> Column:
+    """Return the `conflicts` of a key, without those whose hash is in one of some columns, or null if it has no `losers`."""
+    return F.filter(
+        "losers", lambda each: reduce(and_, (~each["hash"].eqNullSafe(F.col(one)) for one in ("winner.hash", *hashes)))
+    )
+
+
 def count_conflicts() -> Column:
     """Return the number of a key's `conflicts`."""
-    differing = F.filter("losers", lambda each: ~each["hash"].eqNullSafe(F.col("winner.hash")))
-    return F.when(F.col("losers").isNull(), 0).otherwise(F.size(differing))
+    return F.when(F.col("losers").isNull(), 0).otherwise(F.size(losers_unlike()))
 
 
 def number_of(version: Column) -> Column:

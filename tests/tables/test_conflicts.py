@@ -1,13 +1,14 @@
 """New conflicts are counted and fail the check, are shown beside their winners, and can be settled either way."""
 
 import json
+import shlex
 
 import pytest
 
 from pfspark import cli
 from pfspark.errors import RefusedError, UsageError
 from pfspark.sync.table.change_sets.batches import BatchReader
-from tests.support.schemas import assert_equal_without_problems, schemas, settle
+from tests.support.schemas import Schema, assert_equal_without_problems, schemas, settle
 from tests.support.table_sync import commits
 
 ROWS = "SELECT int(id), 'old' AS v, 0 AS n FROM range(0, 4, 1, 1)"
@@ -154,3 +155,67 @@ def test_conflicts_of_a_large_table_decode_its_first_copy_only_if_that_has_one(h
     assert eu["merged"].values() == unchanged | {1: "us"}
     assert eu["edited"].values() == {id: v for id, v in (unchanged | {1: "eu", 3: "eu", 4: "us"}).items() if id != 2}
     assert listed("edited") == listed("merged") == []
+
+
+def superseded(site, table="t"):
+    """Return the key of each superseded loser, its site, and the value that the listed version of that site's table has."""
+    listed = site.lake.table_conflicts(table).where("_superseded_key IS NOT NULL")
+    assert listed.where("v IS NOT NULL").isEmpty()
+    found = []
+    for each in listed.select("id", "_superseded_key", "_store", "_table_version").collect():
+        there = Schema(site.sites, each._store)[table]
+        rows = there.spark.sql(f"SELECT v FROM {there.name} VERSION AS OF {each._table_version} WHERE {each._superseded_key}")
+        found.append((each.id, each._store, *(v for (v,) in rows.collect())))
+    return sorted(found, key=str)
+
+
+@pytest.mark.exhaustive
+@pytest.mark.data_loss
+def test_loser_that_an_edit_supersedes_stays_listed_until_it_is_settled(hosts, capsys):
+    """Both sites change row 9 again, and EU writes the loser of row 1 itself."""
+    eu, us = hosts
+    start_conflicts(eu, us)
+    eu["t"].sql("UPDATE $t SET v = IF(id = 1, 'eu', 'later') WHERE id IN (1, 9)")
+    us["t"].sql("UPDATE $t SET v = 'last' WHERE id IN (2, 9)")
+    with eu.sites.unreachable("us"):
+        eu.replicate()
+    assert "2 unsettled conflicts" in eu.failed_check()
+    with us.sites.unreachable("eu"):
+        us.replicate()
+    settle(eu, us)
+    assert superseded(eu) == superseded(us) == [(2, "eu"), (9, "eu", "eu")]
+    assert all("3 unsettled conflicts" in each.failed_check() and not each.checked_problems() for each in hosts)
+    with pytest.raises(RefusedError, match="Cannot keep 2 losers that a later change"):
+        us.lake.settle_conflicts("t", "loser")
+    assert us.lake.settle_conflicts("t", "winner", "_deleted") == 1 and command(us) == 0
+    shown = capsys.readouterr()
+    assert [line.split()[0] for line in shown.out.splitlines() if "id=9" in line] == ["loser"]
+    for each in reversed([line for line in shown.err.splitlines() if line.startswith("  pfspark")]):
+        assert cli.run(shlex.split(each)[1:]) == 0
+    settle(us, eu)
+    assert eu["t"].values()[9] == "later" and eu.failed_check() == us.failed_check() == ""
+    assert eu.lake.table_conflicts("t").columns == ["id", "v", "n", "_store", "_at", "_deleted"] and eu["t"].conflicts() == []
+
+
+@pytest.mark.exhaustive
+@pytest.mark.data_loss
+def test_loser_outlasts_reseeds_but_no_drop(hosts):
+    """EU reseeds `unseen` before it has heard of the loser, and `settled` before a pass has applied the settlement."""
+    eu, us = hosts
+    names = "retyped", "unseen", "settled", "dropped"
+    for name in names:
+        eu[name].create(ROWS)
+    eu.replicate(keys=dict.fromkeys(names, "id")), us.replicate()
+    for site in us, eu:
+        for name in names:
+            site[name].sql(f"INSERT INTO $t VALUES (50, '{site.host}', 0)")
+    eu.replicate(), us.replicate(), eu.replicate(tables=["retyped", "settled", "dropped"])
+    assert eu.lake.settle_conflicts("settled") == 1
+    eu.rebuild("retyped", f"SELECT string(id) AS id, v FROM {eu['retyped'].name}", keeps_log=True)
+    eu.replicate(tables=names, reseed=True), settle(us, eu)
+    for site in hosts:
+        assert superseded(site, "retyped") == [(None, "us", "us")] and superseded(site, "unseen") == [(50, "us", "us")]
+        assert site["settled"].conflicts() == [] and site.failed_check().count("1 unsettled conflict") == 3
+    eu.drop("dropped"), eu.replicate(), eu.decide(dropped="approve"), eu.replicate()
+    eu["dropped"].create(ROWS), eu.replicate(keys={"dropped": "id"})
+    assert eu["dropped"].conflicts() == [] and "dropped" not in eu.failed_check()

@@ -19,6 +19,7 @@ import pytest
 
 from pfspark.lake.record_queries import status_records
 from pfspark.lake.syncs import Syncs
+from pfspark.sync.table.conflicts import HAS_VALUES, STUB_COLUMNS
 from tests.support.hosts import THREE, Sites, declaration
 from tests.support.shortcuts import without_shortcuts
 from tests.support.spark_calls import before_each_call
@@ -224,7 +225,8 @@ class Story:
         return is_idle
 
     def conflicts(self, copy):
-        listed = as_table(copy.lake.row_conflicts(copy.store, FOLDER).drop("_at"))
+        losers = copy.lake.row_conflicts(copy.store, FOLDER).drop("_at")
+        listed = as_table(losers.where(HAS_VALUES).drop(*STUB_COLUMNS) if STUB_COLUMNS[0] in losers.columns else losers)
         self.events[Event.CONFLICT] += len(listed)
         return listed
 

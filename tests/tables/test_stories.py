@@ -65,6 +65,20 @@ def rejected_later_overwrite(result):
     ]  # fmt: skip
 
 
+def superseded_loser(*steps):
+    """Both sites insert order 50, and EU wins. The `steps` supersede the loser, which US has in version 2 of its table."""
+
+    def listed(table):
+        return table.conflicts("id", "v", "_table_version") == [(50, None, 2, "us", False)]
+
+    return [
+        *copied("SELECT 1 AS id, 'old' AS v, 0 AS n", KEYED),
+        us.runs("INSERT INTO $t VALUES (50, 'us', 0)"), eu.runs("INSERT INTO $t VALUES (50, 'eu', 0)"),
+        eu.calls(), us.calls(), eu.calls(), *steps, us.calls(),
+        us.reports(None), eu.fails_check("1 unsettled conflict"), us.fails_check("1 unsettled conflict"), us.sees(listed),
+    ]  # fmt: skip
+
+
 def reserved_by_merge(column, properties):
     """Delta's MERGE fails on a column with this name. Each site then changes rows beside those that the other has written."""
     rows = {0: "us", 2: "eu", 3: "old", 8: "us", 9: "new"}
@@ -79,6 +93,7 @@ def reserved_by_merge(column, properties):
 
 # fmt: off
 UNASKED_WRITES = {
+    "loser stays listed after a later update": superseded_loser(eu.runs("UPDATE $t SET n = 1"), eu.calls()),
     "first pass with differing rows is held": [
         eu.creates(rows(0, 4), KEYED), us.creates(rows(1, 5, "us")), eu.calls(), us.calls(),
         us.reports("overwrite 3 rows here, remove 0, add 1, and send 1"),
@@ -236,6 +251,9 @@ DEFINITIONS = {
 }
 
 FURTHER_CASES = {
+    "loser stays listed after a reseed without a column": superseded_loser(
+        eu.runs("CREATE OR REPLACE TABLE $t USING delta AS SELECT id, v FROM $t"), eu.calls(reseed=True)
+    ),
     "reserved column without a key": reserved_by_merge("_source_row_present_", FEED),
     "reserved column without a feed": reserved_by_merge("_Target_Row_Present_", {"pfspark.key": "id"}),
     "rejected overwrite gives back the unsent edits without a key": rejected_overwrite_of_unsent_edits({}, "INSERT OVERWRITE $t"),

@@ -138,7 +138,7 @@ def test_options_limit_what_a_pass_changes(pair, tmp_path):
     a.sql("UPDATE $t SET v = 'settled' WHERE id = 3", "INSERT INTO $t VALUES (5, 'twice')")
     b.sql("UPDATE $t SET v = 'b' WHERE id = 5")
     b.send(), a.send()
-    assert b.conflicts() == [] and (5, "b") not in a.rows()
+    assert b.conflicts() == [(3, None, "A", False)] and (5, "b") not in a.rows()
     a.sql("DELETE FROM $t WHERE v = 'twice'")
     assert a.sync() == {"pushed": 1, "known": 7} and a.values()[5] == "b"
 

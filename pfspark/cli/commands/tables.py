@@ -129,7 +129,7 @@ def conflicts(
 ) -> None:  # fmt: skip
     """Show each row version that has lost a conflict beside its winner, or keep one of the two.
 
-    A later change of the row also settles its conflict.
+    A loser that a later change or a reseed has superseded stays listed, with its key and the table version that has it.
     """
     earlier = context.obj
     form = screen.requested_format(json=json or "json" in earlier)

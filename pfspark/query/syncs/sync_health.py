@@ -132,6 +132,7 @@ class TableFacts(BaseModel, frozen=True):
         name: Its name as the user has written it, and `key` its key columns. An earlier release has recorded neither.
         local_columns: The names of its columns that this site's file does not list.
         passed_at: The time of the last pass that had work.
+        stubs: How many of its `conflicts` have a superseded loser, and `stub_sets` a digest of the change sets that list these.
         arrived: A digest of the change sets of other stores that the last pass has seen.
         round: The round up to which the table has the lake's changes, or None if the sync does not write it.
         behind_since: The time of the oldest change up to that round which it lacks all the same.
@@ -151,6 +152,8 @@ class TableFacts(BaseModel, frozen=True):
     passed_at: datetime | None = None
     rows: int | None = None
     conflicts: int | None = None
+    stubs: int = 0
+    stub_sets: str = ""
     arrived: str = ""
     round: int | None = None
     behind_since: datetime | None = None

@@ -111,10 +111,13 @@ class Arrival:
         with reporting_failures(f"Table {self.table.name} cannot be read"):
             since = min(self._lacking_since(self._report), default=None) if self.missing and self._report else None
         lag_s = max(0, int((datetime.now(UTC) - since).total_seconds())) if since else None
+        conflicts, there = state.tally.conflicts if state else None, self._report and self._report.health
+        if conflicts is not None and there and there.table:
+            conflicts += there.table.stubs
         return {
             "kind": "table_arrival", "org": health.org, "store": health.store, "table": self.table.name, "site": self.site,
             "arrived": self.missing is None, "lag_s": lag_s if self.missing else 0,
-            "conflicts": state.tally.conflicts if state else None, "missing": self.missing,
+            "conflicts": conflicts, "missing": self.missing,
         }  # fmt: skip
 
     def _lacking_since(self, report: Report) -> Iterator[datetime]:

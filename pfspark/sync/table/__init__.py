@@ -36,6 +36,7 @@ In the folder:
 
 - A *version* of a row is one state of it, or its deletion. The *winner* of a key is the version that all sites keep. A version
   is *superseded* by one whose site had already seen it. Otherwise the two *conflict*, and one is the *loser*.
+- A *stub* stands for an unsettled loser that an edit or a reseed has superseded. It has the key, but no other value.
 - A *writer* is one table at one store, as a sender. It numbers its row versions in ascending order, by the versions of that
   table. Its *label* is its unique name. In a row version, `origin` is that label and `cn` is that number.
 - A *change set* is the row versions that a writer sends together, in one pass. It is stored as *batches*, which are items of the

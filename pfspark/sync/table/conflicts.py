@@ -1,14 +1,18 @@
 """List the versions of a table's rows that have lost a conflict, and their winners. This reads the batches, so it needs no pass.
 
-If two sites edit a row concurrently, one version wins everywhere. The other stays in the batches of the table's folder.
+If two sites edit a row concurrently, one version wins everywhere. The other stays in the batches of the table's folder, or
+leaves a stub there if it is superseded before it is settled.
 """
 
 from __future__ import annotations
 
+import json
 from collections import Counter
 from collections.abc import Collection
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import cached_property
+from typing import NamedTuple
 
 from pyspark.errors import AnalysisException
 from pyspark.sql import Column, DataFrame
@@ -24,6 +28,7 @@ from pfspark.spark.data.conversion import struct
 from pfspark.spark.data.relation import Relation
 from pfspark.spark.runtime.quiet_logging import suppress_error_logs
 from pfspark.storage.failures import short_cause
+from pfspark.sync.table.change_sets import stubs
 from pfspark.sync.table.change_sets.batches import BatchReader, open_batches, versions_of_same_keys
 from pfspark.sync.table.change_sets.listing import Listing, Position, list_change_sets, open_folder
 from pfspark.sync.table.comparing.values import change_sets_with, composed_rows
@@ -33,7 +38,17 @@ from pfspark.sync.table.rows.sizing import for_join, is_bulk, lazy
 
 ADDED_COLUMNS = ("_store", "_at", "_deleted")
 WINNER_COLUMNS = ("_winner", "_differs")
+STUB_COLUMNS = ("_superseded_key", "_table_version")
+HAS_VALUES = "_superseded_key IS NULL"
+"""The condition for the losers that are not superseded."""
 _SELECTED = "_selected"
+
+
+class Selection(NamedTuple):
+    """The `row_conflicts.SELECTED` losers that still have their values, and those that have only `stubs`, materialized."""
+
+    losers: Relation
+    stubs: Relation
 
 
 @dataclass(frozen=True)
@@ -45,6 +60,7 @@ class Conflicts:
         reader: Reads at least the change sets that have the losers and their winners. It is empty if there are no conflicts.
         versions: All versions of at least the keys that have a loser, without values.
         losers: The `row_versions.IDENTITY` of each losing version, materialized.
+        stubs: The `row_stubs.STUBS` of the superseded losers, materialized.
     """
 
     listing: Listing
@@ -52,6 +68,7 @@ class Conflicts:
     reader: BatchReader
     versions: Relation
     losers: Relation
+    stubs: Relation
 
     @property
     def identity(self) -> RowIdentity:
@@ -76,31 +93,60 @@ class Conflicts:
     def listed(self, *, with_winners: bool) -> DataFrame:
         """Return the losing versions in the columns of `Lake.table_conflicts`, optionally each with its winner."""
         evaluator, described = self.listing.lookup.evaluator, self._described(with_winners=with_winners).drop(_SELECTED)
-        if self.losers.is_empty:
-            return described
+        if self.stubs.is_empty:
+            described = described.drop(*STUB_COLUMNS)
+            if self.losers.is_empty:
+                return described
         # Compute the result in the session that suits its size, and return it in the user's session.
-        plan = Relation(lambda _spark: described, schema=described.schema, estimated_rows=self.reader.count)
+        plan = Relation(lambda _spark: described, schema=described.schema, estimated_rows=self._rows_read)
         return evaluator.user_dataframe(evaluator.move_to_executors(Relation.lazy(evaluator.sized_dataframe(plan))))
 
-    def selected(self, condition: str | None) -> Relation:
+    def selected(self, condition: str | None) -> Selection:
         """Return the identity and hash of each loser whose `listed` row meets an SQL condition, or raise UsageError."""
+
+        def materialized(described: DataFrame) -> Relation:
+            rows = (described if condition is None else described.where(as_typed(condition))).select(f"{_SELECTED}.*")
+            return self.listing.lookup.evaluator.run(lazy(rows, row_conflicts.SELECTED, self._rows_read).node)
+
         try:
             with suppress_error_logs():
                 described = self._described(with_winners=condition is not None)
-                rows = (described if condition is None else described.where(as_typed(condition))).select(f"{_SELECTED}.*")
-                return self.listing.lookup.evaluator.run(lazy(rows, row_conflicts.SELECTED, self.reader.count).node)
+                if self.stubs.is_empty:
+                    return Selection(materialized(described), Relation.empty(struct(row_conflicts.SELECTED)))
+                return Selection(materialized(described.where(HAS_VALUES)), materialized(described.where(f"NOT {HAS_VALUES}")))
         except AnalysisException as error:
             raise UsageError(f"Invalid condition {condition!r}: {short_cause(error)}. Nothing was changed.") from error
 
+    @property
+    def _rows_read(self) -> int:
+        return self.reader.count + self.stubs.estimated_rows
+
     def _described(self, *, with_winners: bool) -> DataFrame:
-        """Return the losing versions under the column names that users see, optionally with the `WINNER_COLUMNS`.
+        """Return all losers under the column names that users see, with the `STUB_COLUMNS` and optionally the `WINNER_COLUMNS`.
 
         The extra column `_SELECTED` is a struct of each loser's identity and hash, which `selected` returns and `listed` drops.
         """
+        losers = self._described_versions(with_winners=with_winners)
+        return losers if self.stubs.is_empty else losers.union(self._described_stubs(with_winners=with_winners))
+
+    def _described_stubs(self, *, with_winners: bool) -> DataFrame:
+        """Return the part of `_described` for the superseded losers. They have no values beside their key, and no winner."""
+        stored = self.stubs.frame(self.listing.lookup.evaluator.spark)
+        values = {each.name: F.lit(None).cast(each.dataType) for each in self.schema}
+        for (key_columns,) in stored.select("key_columns").distinct().collect():
+            for name, value in _key_values(columns.parsed(json.loads(key_columns)), self.schema).items():
+                values[name] = F.when(F.col("key_columns") == key_columns, value).otherwise(values[name])
+        selected = F.struct(*row_versions.IDENTITY, F.lit(None).cast("bigint").alias("hash"))
+        added = cnset.store_of("origin"), "made_at", "is_deletion", "name", "table_version", selected
+        return stored.select(*values.values(), *added, *((F.lit(None), F.array()) if with_winners else ()))
+
+    def _described_versions(self, *, with_winners: bool) -> DataFrame:
+        """Return the part of `_described` for the losers that still have their values."""
         spark, values = self.listing.lookup.evaluator.spark, columns.value_names(self.schema)
         losers = self.reader.with_values().join(for_join(spark, self.losers), [*row_versions.IDENTITY], "left_semi")
         selected = F.struct(*row_versions.IDENTITY, "hash").alias(_SELECTED)
-        described = [*self._named(values, cnset.store_of("origin"), F.col("made_at"), F.isnull("hash")), selected]
+        of_stubs = (F.lit(None).cast(kind).alias(name) for name, kind in zip(STUB_COLUMNS, ("string", "bigint"), strict=True))
+        described = [*self._named(values, cnset.store_of("origin"), F.col("made_at"), F.isnull("hash")), *of_stubs, selected]
         if not with_winners:
             return losers.select(*described)
         winners = self.rows_of(self.contested).toDF("key", *(f"winning_{each}" for each in values), "is_winner_deleted")
@@ -138,7 +184,18 @@ def read_conflicts(lookup: Lookup, org: str, store: str, folder: str, path: str)
     manifests = [] if losers.is_empty else listing.complete
     if is_bulk(sum(each.versions for each in manifests)):  # the first copy has most values, but seldom a winner or a loser
         manifests = change_sets_with(evaluator, manifests, evaluator.run(row_versions.undominated(versions.node)))
-    return Conflicts(listing, schema, open_batches(listing, manifests, schema), versions, losers)
+    return Conflicts(listing, schema, open_batches(listing, manifests, schema), versions, losers, stubs.read(listing))
+
+
+def _key_values(key_schema: StructType, schema: StructType) -> dict[str, Column]:
+    """Return the value that the `key` of a stub has for each column of `schema`. A reseed may have dropped or retyped some."""
+    values = {}
+    for index, decoded in RowIdentity(key_schema, key_schema.names).decoded_key().items():
+        if field := columns.field_named(schema, key_schema[index].name):
+            with suppress(columns.IncompatibleError):
+                if columns.combined(StructType([field]), StructType([key_schema[index]]))[0].dataType == field.dataType:
+                    values[field.name] = F.expr(decoded).cast(field.dataType)
+    return values
 
 
 def _versions_of_shared_keys(listing: Listing, schema: StructType) -> Relation:
@@ -156,7 +213,7 @@ def _versions_of_shared_keys(listing: Listing, schema: StructType) -> Relation:
 
 def _unreserved(name: str, names: Collection[str]) -> str:
     """Return the name under which a table's column is listed: with underscores appended if an added column has that name."""
-    taken = {*ADDED_COLUMNS, *WINNER_COLUMNS, _SELECTED, *(each.lower() for each in names if each != name)}
+    taken = {*ADDED_COLUMNS, *WINNER_COLUMNS, *STUB_COLUMNS, _SELECTED, *(each.lower() for each in names if each != name)}
     while name.lower() in taken:
         name += "_"
     return name

@@ -1,7 +1,7 @@
 """Settle conflicts, by sending the chosen version of each row again as one that supersedes the losers.
 
 These versions have a writer of their own, so that they need neither the table nor its sync. Every site's next pass receives them
-like those of another site, and writes the rows that differ.
+like those of another site, and writes the rows that differ. The stub of a superseded loser is settled by deleting it.
 """
 
 from __future__ import annotations
@@ -14,16 +14,16 @@ from pyspark.sql import functions as F
 
 from pfspark.errors import RefusedError
 from pfspark.model.units import counted
-from pfspark.rules import row_conflicts
+from pfspark.rules import row_conflicts, row_stubs
 from pfspark.rules.change_sets import START
 from pfspark.rules.row_conflicts import Side
 from pfspark.spark.data.relation import Relation
 from pfspark.sync.records import digest
 from pfspark.sync.store import Store
-from pfspark.sync.table.change_sets import batches, generations
+from pfspark.sync.table.change_sets import batches, generations, rewriting, stubs
 from pfspark.sync.table.change_sets.listing import Listing
 from pfspark.sync.table.change_sets.manifests import Manifest, format_for
-from pfspark.sync.table.conflicts import Conflicts
+from pfspark.sync.table.conflicts import HAS_VALUES, Conflicts
 from pfspark.sync.table.delta.history import Commit
 from pfspark.sync.table.rows.row_identity import RowIdentity
 from pfspark.sync.table.rows.sizing import for_join
@@ -38,15 +38,31 @@ def settle(store: Store, conflicts: Conflicts, keep: Side, where: str | None) ->
 
     Raises:
         UsageError: If the condition is invalid.
-        RefusedError: If losers are to be kept, and one key has several that differ. Also if the lake was rolled back.
+        RefusedError: If losers are to be kept, and one is superseded, or one key has several that differ. Also if the lake was
+            rolled back.
     """
-    evaluator = conflicts.listing.lookup.evaluator
-    if (selected := conflicts.selected(where)).is_empty:
+    listing, evaluator, selected = conflicts.listing, conflicts.listing.lookup.evaluator, conflicts.selected(where)
+    if selected.losers.is_empty and selected.stubs.is_empty:
         return 0
     if keep is Side.LOSER:
-        _require_one_loser(conflicts, selected)
+        _require_values(selected.stubs)
+        _require_one_loser(conflicts, selected.losers)
     if store.is_rolled_back():
         raise RefusedError("The lake was rolled back, and has not recovered yet. Nothing was changed. Replicate first.")
+    posts = [] if selected.losers.is_empty else [_settling_posts(conflicts, selected.losers, keep)]
+    keys = evaluator.run(row_conflicts.keys_of(selected.losers.node, selected.stubs.node))
+    if selected.stubs.is_empty:
+        store.submit_rows(*posts)
+    else:
+        remaining = stubs.new_set(listing, evaluator.run(row_stubs.without(conflicts.stubs.node, settled=selected.stubs.node)))
+        posts += [remaining.posts(evaluator.spark)] if remaining else []
+        rewriting.post_instead(store, listing, posts, stubs.complete_sets(listing))
+    return keys.estimated_rows
+
+
+def _settling_posts(conflicts: Conflicts, selected: Relation, keep: Side) -> DataFrame:
+    """Return the edits that post the version to keep of each key that has a `selected` loser."""
+    evaluator = conflicts.listing.lookup.evaluator
     chosen = evaluator.run(row_conflicts.chosen_versions(conflicts.contested.node, selected=selected.node, keep=keep))
     manifest = _manifest(conflicts, chosen.estimated_rows)
     rows = _as_stored(conflicts.rows_of(chosen), conflicts.identity)
@@ -54,8 +70,17 @@ def settle(store: Store, conflicts: Conflicts, keep: Side, where: str | None) ->
         rows.join(for_join(evaluator.spark, chosen), "key"),
         writer=manifest.writer, number=manifest.number, micros=manifest.commit.micros, keep=keep,
     )  # fmt: skip
-    store.submit_rows(batches.posts(versions, manifest))
-    return manifest.versions
+    return batches.posts(versions, manifest)
+
+
+def _require_values(selected_stubs: Relation) -> None:
+    """Raise RefusedError if a superseded loser is to be kept, because the folder may no longer have its values."""
+    if not selected_stubs.is_empty:
+        raise RefusedError(
+            f"Cannot keep {counted(selected_stubs.estimated_rows, 'loser')} that a later change or a reseed has superseded. "
+            "Nothing was changed. Copy each row that you need from the table of its _store, as of its _table_version, and then "
+            f"keep the winners. To keep only the other losers, add --where '{HAS_VALUES}'."
+        )
 
 
 def _as_stored(rows: DataFrame, identity: RowIdentity) -> DataFrame:

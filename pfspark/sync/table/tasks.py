@@ -14,6 +14,7 @@ from pfspark.sync.table.applying import altering, facts, removed_edits, reportin
 from pfspark.sync.table.applying.altered_rows import tally_with
 from pfspark.sync.table.applying.exchange import Exchange, carry_out
 from pfspark.sync.table.applying.next_state import next_state
+from pfspark.sync.table.applying.superseded_losers import stubs_to_post
 from pfspark.sync.table.applying.withdrawal import Withdrawal
 from pfspark.sync.table.comparing.reviews import Review, Write, basis_of
 from pfspark.sync.table.delta.constraints import Constraint, UnfitExpressionError
@@ -169,8 +170,9 @@ def exchange_rows(exchange: Exchange, supervisor: Supervisor) -> Next:
     returned_notices = [*reporting.returned_rows(decisions, observed, plan.situation)]
     if observed.options.dry_run:
         log.counts.update(pulled=totals.sent_rows, deleted=totals.sent_deletions)
+    stubs = None if observed.options.dry_run else stubs_to_post(observed, decisions)
     try:
-        confirmed = state if observed.options.dry_run else carry_out(exchange, state, supervisor)
+        confirmed = state if observed.options.dry_run else carry_out(exchange, state, stubs, supervisor)
     except UnsupportedConstraintsError as error:
         if inherited := unfit_parts.droppable(plan, error.constraints):
             return drop_constraints(observed, inherited, supervisor)
@@ -194,5 +196,5 @@ def exchange_rows(exchange: Exchange, supervisor: Supervisor) -> Next:
     if confirmed.table.removed_edits and not observed.options.dry_run:
         return Next.ANOTHER_ATTEMPT
     log.counts["known"] = decisions.known_rows + kept_rows
-    log.facts = log.facts and facts.facts_after(plan, confirmed, log.facts)
+    log.facts = log.facts and facts.facts_after(plan, confirmed, log.facts, [stubs.manifest] if stubs else [])
     return report([*reporting.standing_notices(plan, confirmed)], supervisor)

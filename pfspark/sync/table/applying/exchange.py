@@ -23,6 +23,7 @@ from pfspark.sync.table.applying.advice import advise_feed, advise_identity, adv
 from pfspark.sync.table.applying.sending import send
 from pfspark.sync.table.applying.writing import discard_abandoned_write, finish_layout, prepare_creation, require_current, write
 from pfspark.sync.table.change_sets import rewriting
+from pfspark.sync.table.change_sets.stubs import StubSet
 from pfspark.sync.table.comparing.decisions import Decisions
 from pfspark.sync.table.comparing.deletion_limit import Held
 from pfspark.sync.table.comparing.replacement import Replacement
@@ -48,8 +49,8 @@ class Exchange(NamedTuple):
     held: Held
 
 
-def carry_out(exchange: Exchange, state: State, supervisor: Supervisor) -> State | None:
-    """Make the changes, and store the `state`. The sync's lease is renewed between the stages.
+def carry_out(exchange: Exchange, state: State, stubs: StubSet | None, supervisor: Supervisor) -> State | None:
+    """Make the changes, post any `stubs`, and store the `state`. The sync's lease is renewed between the stages.
 
     Return the state that then counts, or None if the write was not as intended, so that another attempt must look at its result.
     """
@@ -60,7 +61,7 @@ def carry_out(exchange: Exchange, state: State, supervisor: Supervisor) -> State
     discard_abandoned_write(plan)
     if observed.written_table is None:
         prepare_creation(plan)
-    if send(plan, decisions, held, state, log):
+    if send(plan, decisions, held, state, stubs, log):
         log.has_edits = True
         log.counts.update(pulled=totals.sent_rows, deleted=totals.sent_deletions)
     advise_feed(plan)

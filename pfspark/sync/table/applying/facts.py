@@ -6,7 +6,7 @@ table is behind the other sites. The state keeps running counts.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from datetime import datetime
 from typing import NamedTuple
 
@@ -14,13 +14,15 @@ from pfspark.query.syncs.sync_health import TableFacts, TableSum
 from pfspark.rules.row_decisions import Wait
 from pfspark.storage.rounds.cursors import from_micros
 from pfspark.sync.records import digest
+from pfspark.sync.table.change_sets import stubs
+from pfspark.sync.table.change_sets.listing import Listing
 from pfspark.sync.table.change_sets.manifests import Manifest
 from pfspark.sync.table.planning.plan import Plan
 from pfspark.sync.table.state.pass_state import State
 
 
-def facts_after(plan: Plan, state: State, earlier: TableFacts) -> TableFacts:
-    """Return the facts to show after a pass that has left `state`.
+def facts_after(plan: Plan, state: State, earlier: TableFacts, posted: Sequence[Manifest] = ()) -> TableFacts:
+    """Return the facts to show after a pass that has left `state`, and has `posted` these change sets of stubs.
 
     They equal the `earlier` ones if the pass has found nothing new, so that an idle pass has nothing to commit.
     """
@@ -31,6 +33,8 @@ def facts_after(plan: Plan, state: State, earlier: TableFacts) -> TableFacts:
     # because no pass has received for it.
     only_sends = not plan.may_write and earlier.round is None
     lag = _lag(plan, state, earlier, has_worked=has_worked)
+    stub_sets, stub_count = _stubs(observed.listing, posted, earlier)
+    conflicts = None if tally.conflicts and only_sends else tally.conflicts
     return TableFacts(
         pair=earlier.pair,
         name=earlier.name if keeps_name else observed.request.name.shown,
@@ -38,7 +42,9 @@ def facts_after(plan: Plan, state: State, earlier: TableFacts) -> TableFacts:
         local_columns=state.table.detail.local_columns if state.table.detail else earlier.local_columns,
         passed_at=from_micros(state.step) if has_worked else earlier.passed_at,
         rows=tally.rows if tally.table_rows is None else tally.table_rows,
-        conflicts=None if tally.conflicts and only_sends else tally.conflicts,
+        conflicts=(conflicts or 0) + stub_count if stub_count else conflicts,
+        stubs=stub_count,
+        stub_sets=stub_sets,
         sum=_sum(plan, state),
         folder=lag.folder,
         arrived=lag.arrived,
@@ -50,6 +56,14 @@ def facts_after(plan: Plan, state: State, earlier: TableFacts) -> TableFacts:
         unequal_basis=earlier.unequal_basis,
         differences=earlier.differences,
     )
+
+
+def _stubs(listing: Listing, posted: Sequence[Manifest], earlier: TableFacts) -> tuple[str, int]:
+    """Return a digest of the change sets that have stubs, and the number of these. They are counted only if it has changed."""
+    ids = sorted(each.id for each in (*stubs.complete_sets(listing), *posted))
+    stub_sets = digest(ids) if ids else ""
+    is_counted = stub_sets == earlier.stub_sets
+    return stub_sets, earlier.stubs if is_counted else stubs.count(listing) + sum(each.versions for each in posted)
 
 
 class _Lag(NamedTuple):
@@ -71,7 +85,7 @@ class _Lag(NamedTuple):
 def _lag(plan: Plan, state: State, earlier: TableFacts, *, has_worked: bool) -> _Lag:
     """Return how far the table is behind. The `earlier` values stay, unless the pass may write and has had work or arrivals."""
     listing, snapshot = plan.observed.listing, plan.observed.lookup.snapshot
-    of_others = (each for each in listing.all_sets if each.manifest.store != listing.folder.store)
+    of_others = (each for each in (*listing.all_sets, *listing.stub_sets) if each.manifest.store != listing.folder.store)
     arrived = digest([(each.manifest.id, each.is_complete) for each in of_others])
     if not (plan.may_write and (has_worked or arrived != earlier.arrived)):
         return _Lag(listing.folder.id if has_worked else earlier.folder, earlier.arrived, earlier.round, earlier.behind_since)

@@ -11,6 +11,7 @@ from pfspark.rules.row_decisions import Wait
 from pfspark.spark.execution.evaluator import FEW_ROWS
 from pfspark.sync.table.change_sets import batches
 from pfspark.sync.table.change_sets.manifests import HeldDeletions, Manifest, Overwrite, format_for
+from pfspark.sync.table.change_sets.stubs import StubSet
 from pfspark.sync.table.comparing.decisions import Decisions
 from pfspark.sync.table.comparing.deletion_limit import Held
 from pfspark.sync.table.comparing.doubled_rows import may_have_updated
@@ -37,14 +38,16 @@ def has_change_set(plan: Plan, decisions: Decisions, held: Held) -> bool:
     return plan.observed.table is not None and bool(has_news or plan.new_layout)
 
 
-def send(plan: Plan, decisions: Decisions, held: Held, state: State, log: PassLog) -> bool:
+def send(plan: Plan, decisions: Decisions, held: Held, state: State, stubs: StubSet | None, log: PassLog) -> bool:
     """Submit the table's changed rows and their manifest to the folder, from which they replicate to the other sites.
 
-    Return False if there is nothing to send. `state` is the one that the pass is going to store. After deletions, this also notes
-    how to undo them. Raise OversizedRowError if a row is too large.
+    Return False if there is nothing to send. `state` is the one that the pass is going to store. Any `stubs` are submitted in the
+    same commit. After deletions, this also notes how to undo them. Raise OversizedRowError if a row is too large.
     """
     if not has_change_set(plan, decisions, held):
-        return False
+        if stubs:
+            plan.observed.request.store.submit_rows(stubs.posts(decisions.evaluator.spark))
+        return stubs is not None
     observed, writer, table = plan.observed, plan.writer, plan.observed.table
     assert table is not None
     generation, former_layout = observed.listing.generation, observed.former_layout
@@ -84,7 +87,8 @@ def send(plan: Plan, decisions: Decisions, held: Held, state: State, log: PassLo
     is_few = manifest.versions <= FEW_ROWS and (decisions.inputs.packed is not None or not is_bulk(table.estimated_rows))
     log.reports.progress(0, manifest.versions)
     with checking_sizes(batches.posts(outgoing_versions(decisions), manifest, has_bounds=has_bounds)) as posts:
-        observed.request.store.submit_rows(posts, expect_few=is_few)
+        edits = posts.unionByName(stubs.posts(posts.sparkSession)) if stubs else posts
+        observed.request.store.submit_rows(edits, expect_few=is_few and not stubs)
     log.reports.progress(manifest.versions, manifest.versions)
     if not (observed.rebuild and decisions.implied_rows):  # a rebuild that leaves rows is most likely no accident
         log.undo_advice += _undo_advice(observed, decisions.totals.sent_deletions)

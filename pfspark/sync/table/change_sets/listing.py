@@ -120,6 +120,7 @@ class Listing:
         generation: The generation that counts, or None before the first reseed.
         settled: The changes that a later listing need not read, and `summaries` the batches.
         all_forks: The forks among the change sets of any generation.
+        stub_sets: The change sets that have `stubs`. They are not among `all_sets`, unless a drop has made them obsolete.
     """
 
     lookup: Lookup
@@ -130,6 +131,7 @@ class Listing:
     settled: Settled
     summaries: Summaries
     all_forks: Sequence[Fork]
+    stub_sets: Sequence[ChangeSet] = ()
 
     @property
     def folder(self) -> Folder:
@@ -416,9 +418,11 @@ class Contents:
         is_waiting = any(each.is_complete and not each.is_ready and each.manifest.follows(position.cursors) for each in sets)
         if is_waiting and (position.settled or position.summaries):
             return list_change_sets(self.lookup, Position(folder, position.cursors))
-        generation = generations.latest(each.manifest.generation for each in sets)
-        batches = self.lookup.where(self.batches, folder=folder.id)
-        return Listing(self.lookup, position, batches, sets, generation, self.settled.get(folder.id, ()), summaries, forks)
+        generation = generations.latest(each.manifest.generation for each in sets if each.manifest.stubs_since is None)
+        stub_sets = [each for each in sets if each.manifest.has_stubs_in(generation)]
+        sets = [each for each in sets if not each.manifest.has_stubs_in(generation)]
+        batches, settled = self.lookup.where(self.batches, folder=folder.id), self.settled.get(folder.id, ())
+        return Listing(self.lookup, position, batches, sets, generation, settled, summaries, forks, stub_sets)
 
 
 def read_contents(lookup: Lookup, positions: Sequence[Position]) -> Contents:

@@ -108,6 +108,7 @@ class Manifest(BaseModel, frozen=True):
         altered_parts: The `Layout.digests` that some of the layouts which it replaces had, but not all.
         superseded_by: If versions were left out of it, the number up to which each writer's versions supersede these.
         listed: The columns that the file of its writer's site has listed.
+        stubs_since: If it has `stubs` instead of versions, the number of the generation in which it was posted.
     """
 
     format: Literal[1, 2, 3, 4, 5] = 1
@@ -139,6 +140,7 @@ class Manifest(BaseModel, frozen=True):
     altered_parts: tuple[tuple[str, str], ...] = ()
     superseded_by: dict[str, int] | None = None
     listed: ColumnList = None
+    stubs_since: int | None = None
 
     @field_validator("columns")
     @classmethod
@@ -176,6 +178,12 @@ class Manifest(BaseModel, frozen=True):
     def table_schema(self) -> StructType:
         """The parsed `columns`."""
         return columns.parsed(self.columns)
+
+    def has_stubs_in(self, generation: Generation | None) -> bool:
+        """Return whether it has stubs that count in a generation. They outlast a reseed, but not a drop of the table."""
+        if self.stubs_since is None:
+            return False
+        return generation is None or not (generation.is_dropped or generation.last_drop > self.stubs_since)
 
     def follows(self, cursors: Mapping[str, int]) -> bool:
         """Return whether a table with these cursors has yet to apply some of this change set."""

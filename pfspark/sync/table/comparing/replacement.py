@@ -260,7 +260,7 @@ def _lost_rows(observed: Observation, decisions: Decisions, table: TableView, he
     else:  # the keys must not change until the verdict is carried out
         multiset = read_multiset(evaluator, table, NewKeys(generation.founder if generation else "", 0))
         rows = multiset.keyed_hashes(records, Relation.empty(struct(VERSIONS)).node, among=Candidates.PRESENT)
-    numbers = _seen_by_source(state, generation, store.name)
+    numbers = seen_by_source(state, generation, store.name)
     seen = Relation.of(({"origin": writer, "cn": number} for writer, number in numbers.items()), "origin string, cn bigint")
     lost = row_checks.lost_by_replacement(
         rows, records=records, seen=seen.node, written=written_rows(decisions), store=store.name
@@ -268,7 +268,7 @@ def _lost_rows(observed: Observation, decisions: Decisions, table: TableView, he
     return evaluator.run(_as_held(lost, generation=held_id, path=store.root_path, name=table.identity(key).name))
 
 
-def _seen_by_source(state: State | None, generation: Generation | None, store: str) -> Mapping[str, int]:
+def seen_by_source(state: State | None, generation: Generation | None, store: str) -> Mapping[str, int]:
     """Return, by writer, the number up to which the replacing table had seen the row versions. Later ones would be lost.
 
     `state` is this table's former state, `generation` the one that replaces it, and `store` this site.
