@@ -30,7 +30,9 @@ class TableConflicts:
 
         Returns:
             The table's columns, followed by `_store` (the site at which the version was made), `_at` (the time of its commit) and
-            `_deleted`. A deletion has only its key columns.
+            `_deleted`. A deletion has only its key columns. So has a loser that a later change or a reseed has superseded. While
+            there is one, two more columns follow, which are null for the others: `_superseded_key` (its key as text) and
+            `_table_version` (the version of the table at `_store` that has its values). Its `_winner` is null.
 
         Raises:
             UsageError: If no replicated table has that name, or several do.
@@ -56,11 +58,12 @@ class TableConflicts:
 
         Raises:
             UsageError: If no replicated table has that name, several do, or a value is invalid.
-            RefusedError: If losers are to be kept and a row has several, or if this site does not send the table.
+            RefusedError: If losers are to be kept and one is superseded or a row has several, or if this site does not send the
+                table.
             OtherWriterError: If the table's conflicts are being settled in this lake.
         """
         from pfspark.lake.editing.sync_store import open_recorded_store
-        from pfspark.query.syncs.table_overview import grant_of, name_of
+        from pfspark.query.syncs.table_overview import name_of
         from pfspark.rules.row_conflicts import Side
         from pfspark.sync.control.exclusion import exclusive
         from pfspark.sync.table.conflicts import read_conflicts
@@ -69,13 +72,12 @@ class TableConflicts:
 
         if keep not in [*Side]:
             raise UsageError(f"Cannot keep {keep!r}. Use winner or loser.")
+        if where is not None and not where.strip():
+            raise UsageError("The condition is empty. Nothing was changed. Give one, or omit it to settle all conflicts.")
         found, schema = _find_table(self._context, table, org)
-        if grant_of(found, schema).direction == "push":
-            raise RefusedError(f"This site only receives table {name_of(found)}. Settle its conflicts at a site that sends.")
+        if obstacle := _obstacle(self._context, found, schema):
+            raise RefusedError(obstacle)
         store = open_recorded_store(self._context, found)
-        name, spec = store.declared_table()
-        if not spec.of(name).has_writer(store.name):
-            raise RefusedError(f"This site is not a writer of table {name_of(found)}. Settle its conflicts at one that is.")
         scope = {"org": store.org, "store": store.name, "endpoint": f"conflicts of {found.target}"}
         with exclusive(store.tables, scope), reporting_failures(f"The conflicts of table {name_of(found)} cannot be settled"):
             with store.new_pass():
@@ -90,6 +92,24 @@ def list_conflicts(context: LakeContext, org: str, store: str, folder: str, path
 
     with reporting_failures(f"The conflicts of folder {path} cannot be listed"):
         return read_conflicts(context.lookup(None, org), org, store, folder, path).listed(with_winners=winners)
+
+
+def obstacle_to_settling(context: LakeContext, table: str, org: str | None) -> str | None:
+    """Return why this site may not settle a table's conflicts, and where to do that, or None if it may."""
+    return _obstacle(context, *_find_table(context, table, org))
+
+
+def _obstacle(context: LakeContext, table: Health, schema: Health | None) -> str | None:
+    from pfspark.lake.editing.sync_store import open_recorded_store
+    from pfspark.query.syncs.table_overview import grant_of, name_of
+
+    if grant_of(table, schema).direction == "push":
+        return f"This site only receives table {name_of(table)}. Settle its conflicts at a site that sends."
+    store = open_recorded_store(context, table)
+    name, spec = store.declared_table()
+    if not spec.of(name).has_writer(store.name):
+        return f"This site is not a writer of table {name_of(table)}. Settle its conflicts at one that is."
+    return None
 
 
 def _find_table(context: LakeContext, table: str | os.PathLike[str], org: str | None) -> tuple[Health, Health | None]:

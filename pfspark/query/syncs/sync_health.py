@@ -9,12 +9,12 @@ from operator import attrgetter, itemgetter
 from typing import Any, NamedTuple
 
 import pyarrow as pa
-from pydantic import BaseModel
+from pydantic import BaseModel, SerializerFunctionWrapHandler, model_serializer, model_validator
 from pyspark.sql import functions as F
 
 from pfspark.config.process import has_exited
 from pfspark.errors import LakeError
-from pfspark.model.command_lines import run
+from pfspark.model.command_lines import offer, remedies_in, run
 from pfspark.model.constants import MappingKind
 from pfspark.model.output_schemas import JsonRecord
 from pfspark.model.schemas import IMAP_MAPPING, SYNC_VERIFICATIONS
@@ -132,6 +132,7 @@ class TableFacts(BaseModel, frozen=True):
         name: Its name as the user has written it, and `key` its key columns. An earlier release has recorded neither.
         local_columns: The names of its columns that this site's file does not list.
         passed_at: The time of the last pass that had work.
+        stubs: How many of its `conflicts` have a superseded loser, and `stub_sets` a digest of the change sets that list these.
         arrived: A digest of the change sets of other stores that the last pass has seen.
         round: The round up to which the table has the lake's changes, or None if the sync does not write it.
         behind_since: The time of the oldest change up to that round which it lacks all the same.
@@ -151,6 +152,8 @@ class TableFacts(BaseModel, frozen=True):
     passed_at: datetime | None = None
     rows: int | None = None
     conflicts: int | None = None
+    stubs: int = 0
+    stub_sets: str = ""
     arrived: str = ""
     round: int | None = None
     behind_since: datetime | None = None
@@ -264,6 +267,19 @@ class Health(BaseModel, frozen=True):
     is_uncreated: bool = False
     awaited: list[str] = []
     row_at: datetime | None = None
+
+    @model_serializer(mode="wrap")
+    def _with_remedies(self, serialize: SerializerFunctionWrapHandler) -> dict[str, Any]:
+        """Store the commands of its messages as values, for the process that shows these."""
+        fields: dict[str, Any] = serialize(self)
+        return fields | {"remedies": remedies} if (remedies := remedies_in(fields)) else fields
+
+    @model_validator(mode="before")
+    @classmethod
+    def _offer_remedies(cls, fields: Any) -> Any:
+        """Let the stored commands count as remedies in this process."""
+        offer(fields.get("remedies", ()) if isinstance(fields, dict) else ())
+        return fields
 
     def as_part_of(self, parent: Health | None) -> Health:
         """Return the health of a table with the run of its schema, or without any if that was forgotten."""

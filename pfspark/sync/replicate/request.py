@@ -70,7 +70,8 @@ class SchemaRequest:
         permission = self.permissions.of(name)
         # An option in a command would hold for later calls, so none repeats what the file declares.
         key = permission.key if permission.spec.key is None else None
-        return replace(self.commands, table=name, key=key, options=permission.in_force, usual=permission.usual)
+        commands = replace(self.commands, table=name, key=key, options=permission.in_force, usual=permission.usual)
+        return replace(commands, is_writer=permission.is_writer)
 
     def problem(self, name: str, cause: str, remedy: str) -> str:
         """Return the message for a table that is skipped. `cause` and `remedy` are clauses, which it joins into sentences."""

@@ -9,7 +9,7 @@ from dataclasses import dataclass, replace
 
 from pfspark.config.table_patterns import pattern_for
 from pfspark.errors import OtherWriterError, PfsparkError, RefusedError
-from pfspark.model.command_lines import DECIDE, optional, run, run_sql
+from pfspark.model.command_lines import DECIDE, ends_with_remedy, optional, run, run_sql
 from pfspark.query.syncs.call_limits import Grant
 from pfspark.storage.delta.quoting import identifier
 from pfspark.sync.control.options import DIRECTIONS, Options
@@ -44,6 +44,7 @@ class Commands:
         default: What the command may do if there were no earlier calls.
         runs_rounds: Whether the command exchanges changes with the other sites by itself.
         is_changed: Whether the key or the options differ from the user's, so that a running watch cannot do the same.
+        is_writer: Whether this site's file lets it send the table. Otherwise no command that is meant to send it is offered.
     """
 
     call: tuple[str, ...]
@@ -56,12 +57,16 @@ class Commands:
     default: Grant = Grant()
     runs_rounds: bool = True
     is_changed: bool = False
+    is_writer: bool = True
 
     def repeat(self, *flags: str) -> str:
         """Return the user's command for this table, plus `flags`, but without one-off flags such as --reseed.
 
         A watch holds the lock. It repeats its own call and accepts repairs, but must be stopped for any other command.
         """
+        is_meant_to_send = self.options.sends and (not self.options.receives or not {"--reseed", "--reset"}.isdisjoint(flags))
+        if is_meant_to_send and not self.is_writer:
+            return f"first apply a file that lists this site among the writers. To print the present one, {self.of_lake('show')}"
         # `_BESIDE_WATCH` has the flags that can be used without stopping it.
         is_beside_watch = self.options.watch and not self.is_changed and {*flags} <= _BESIDE_WATCH
         if is_beside_watch and not flags:
@@ -102,13 +107,17 @@ class Commands:
 
     def sending_all(self) -> Commands:
         """Return a copy whose commands send changes and deletions. They receive only if the user's call does."""
-        options = replace(self.options, direction="both" if self.options.receives else "send", delete=True)
+        options = replace(self.options, direction="both" if self.options.receives and self.is_writer else "send", delete=True)
         return replace(self, options=options, is_changed=self.is_changed or options != self.options)
 
     def reseed(self) -> str:
         """Return the call that replaces the tables of the other sites with this one."""
         # A reseed must send, so a call that only receives gets the direction "both".
         return (self if self.options.sends else replace(self, options=self.with_direction("both").options)).repeat("--reseed")
+
+    def reseed_there(self) -> str:
+        """Return how to `reseed` at a site that the sentence has told the user to choose."""
+        return self.reseed() if self.is_writer else "reseed it there, if that site is one of its writers"
 
     def of_lake(self, *arguments: str) -> str:
         """Return another pfspark command for the same lake."""
@@ -120,9 +129,12 @@ class Commands:
 
     def choices(self) -> str:
         """Return the sentences that offer the three repairs of a table, starting with the one that changes no other site."""
+        refill = f"To discard its rows, and take the replicated ones, {self.repeat('--refill')}."
+        if not self.is_writer:
+            return f"{refill} To send its rows instead, {self.reseed()}."
         return (
-            f"To discard its rows, and take the replicated ones, {self.repeat('--refill')}. To merge both, which sends the rows "
-            f"that only this table has and overwrites each differing one here, {self.with_direction('both').repeat('--reset')}. "
+            f"{refill} To merge both, which sends the rows that only this table has and overwrites each differing one here, "
+            f"{self.with_direction('both').repeat('--reset')}. "
             f"To keep this table, and replace those of the other sites with it, {self.reseed()}."
         )
 
@@ -194,8 +206,7 @@ def completing_errors(shown: str, commands: Commands, kind: str = "Table") -> It
             message += f" {error.remedy(commands)}."
         elif AUDIT in message:
             message += f" To see how, {commands.of_lake('audit', '--repair-plan')}."
-        # A message that ends with a backtick and a period already has its command.
-        elif not message.endswith("`."):
+        elif not ends_with_remedy(message):
             message = f"{message.removesuffix(TRY_AGAIN)} When the cause is removed, {commands.retry()}."
         error.args = (message,)
         raise

@@ -12,6 +12,7 @@ from pyspark.sql import DataFrame
 from pyspark.sql import functions as F
 
 from pfspark.errors import RefusedError
+from pfspark.model.command_lines import run_sql
 from pfspark.model.units import counted
 from pfspark.rules import row_checks, row_decisions
 from pfspark.rules.row_decisions import ROWS, Wait
@@ -101,7 +102,7 @@ def plan_replacement(observed: Observation, decisions: Decisions) -> Replacement
     if table.is_append_only and not (keeps_rows or _is_inherited_append_only(observed, table, current, source)):
         raise RefusedError(
             f"Table {table.name.shown} cannot be replaced with the replicated one, because its users have made it append-only. "
-            f"Nothing was changed. To allow that, run `{schema_changes.set_statement(table, APPEND_ONLY, 'false')}`."
+            f"Nothing was changed. To allow that, {run_sql(schema_changes.set_statement(table, APPEND_ONLY, 'false'))}."
         )
     return Replacement(table, current, wanted, omitted, comparison, keeps_rows)
 
@@ -285,7 +286,7 @@ def _lost_rows(observed: Observation, decisions: Decisions, table: TableView, he
     else:  # the keys must not change until the verdict is carried out
         multiset = read_multiset(evaluator, table, NewKeys(generation.founder if generation else "", 0))
         rows = multiset.keyed_hashes(records, Relation.empty(struct(VERSIONS)).node, among=Candidates.PRESENT)
-    numbers = _seen_by_source(state, generation, store.name)
+    numbers = seen_by_source(state, generation, store.name)
     seen = Relation.of(({"origin": writer, "cn": number} for writer, number in numbers.items()), "origin string, cn bigint")
     lost = row_checks.lost_by_replacement(
         rows, records=records, seen=seen.node, written=written_rows(decisions), store=store.name
@@ -293,7 +294,7 @@ def _lost_rows(observed: Observation, decisions: Decisions, table: TableView, he
     return evaluator.run(_as_held(lost, generation=held_id, path=store.root_path, name=table.identity(key).name))
 
 
-def _seen_by_source(state: State | None, generation: Generation | None, store: str) -> Mapping[str, int]:
+def seen_by_source(state: State | None, generation: Generation | None, store: str) -> Mapping[str, int]:
     """Return, by writer, the number up to which the replacing table had seen the row versions. Later ones would be lost.
 
     `state` is this table's former state, `generation` the one that replaces it, and `store` this site.

@@ -16,6 +16,7 @@ from pyspark.sql.types import StructField, StructType
 
 from pfspark.errors import RefusedError
 from pfspark.model.command_lines import run_sql
+from pfspark.query.sql import as_typed
 from pfspark.rules import row_instances
 from pfspark.spark.scratch.checkpoint import rebound
 from pfspark.storage.delta.quoting import column, identifier
@@ -124,7 +125,7 @@ def _matched_columns(table: UserTable, writes: Writes) -> StructType:
 
 def _default(field: StructField) -> Column:
     """Return the value that a new row gets in a local column."""
-    return F.expr(field.metadata.get(DEFAULT_EXPRESSION, "NULL")).cast(field.dataType)
+    return F.expr(as_typed(field.metadata.get(DEFAULT_EXPRESSION, "NULL"))).cast(field.dataType)
 
 
 def converted(alias: str, former: StructField | None, field: StructField) -> Column:
@@ -141,9 +142,9 @@ def with_former_values(rows: DataFrame, writes: Writes) -> DataFrame:
     return rows.join(rebound(writes.former, rows.sparkSession).withColumn("stays", F.lit(True)), "key", "left")
 
 
-def former_or_default(alias: str, field: StructField) -> Column:
-    """Return a local column under its own name, for the result of `with_former_values`."""
-    return F.when(F.col("stays"), F.col(alias)).otherwise(_default(field)).alias(field.name)
+def former_or_default(alias: str, field: StructField, writes: Writes) -> Column:
+    """Return the value that an inserted row gets in a local column, for the result of `with_former_values`."""
+    return _default(field) if writes.former is None else F.when(F.col("stays"), F.col(alias)).otherwise(_default(field))
 
 
 def named(alias: str, field: StructField) -> Column:
@@ -185,7 +186,7 @@ def find_requirement(table: UserTable) -> Requirement | None:
 
 
 def _is_violated(row: DataFrame, condition: str) -> bool:
-    return not row.select(F.expr(condition).eqNullSafe(True)).collect()[0][0]
+    return not row.select(F.expr(as_typed(condition)).eqNullSafe(True)).collect()[0][0]
 
 
 def _cannot_keep(table: UserTable, cause: str, remedy: str = "Move these columns to another table") -> RefusedError:

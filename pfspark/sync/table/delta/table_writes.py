@@ -75,7 +75,8 @@ def _appended_rows(table: UserTable, writes: Writes) -> DataFrame:
         return writes.in_key_order().named(table.schema).drop(*computed)
     rows = replace(writes, rows=local_columns.with_former_values(writes.rows, writes)).in_key_order().rows
     listed = zip(columns.converted_values(writes.schema, table.schema), table.schema.names, strict=True)
-    local = (local_columns.former_or_default(alias, each) for alias, each in table.projection.local_fields.items())
+    fields = table.projection.local_fields
+    local = (local_columns.former_or_default(alias, each, writes).alias(each.name) for alias, each in fields.items())
     return rows.select(*(F.expr(value).alias(name) for value, name in listed), *local).drop(*computed)
 
 

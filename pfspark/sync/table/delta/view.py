@@ -27,6 +27,7 @@ from pfspark.sync.table.delta import (
     overwriting,
     row_lookup,
     table_writes,
+    unmerged_writes,
     written_columns,
 )
 from pfspark.sync.table.delta.layouts import Layout
@@ -133,7 +134,12 @@ class TableView(UserTable):
 
     def merge(self, writes: Writes) -> None:
         """Insert, update and delete rows in one commit, unless one of them is no longer as expected."""
-        table_writes.merge(self, writes)
+        (table_writes.merge if self.can_be_merged else unmerged_writes.apply)(self, writes)
+
+    @property
+    def can_be_merged(self) -> bool:
+        """Whether Delta's MERGE can write it. Otherwise `merge` has to write all its rows again."""
+        return not unmerged_writes.has_reserved_column(self)
 
     def overwrite(self, writes: Writes, *, current: Layout, wanted: Layout, expected: Checksum | None) -> None:
         """Replace all rows and columns in one commit, after removing the constraints and properties that could refuse them.
