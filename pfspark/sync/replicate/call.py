@@ -258,7 +258,7 @@ def _call_to_record(
     ignored = {*result.ignored, *(each for each in last.ignored if not request.selects(each.lower()))}
     unmatched = {*result.unmatched, *(last.unmatched if choices.tables or not choices.exclude else ())}
     limits, sites = request.permissions.limits, folders.limits.keys()
-    kept, guarded = limits.kept_names(sites), limits.guarded_among(folders.by_table, sites)
+    kept, guarded = limits.kept_names(sites), limits.guarded_among([*folders.by_table, *result.table_ids], sites)
     ids = kept_tables.known_ids(last, guarded, result.table_ids)
     is_recent = abs(call.at - last.at) < SIGN_OF_LIFE and ignored <= {*last.ignored} and unmatched <= {*last.unmatched}
     compared = {"problems", "local", "unlisted", "noted", "restores"}
