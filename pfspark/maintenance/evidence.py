@@ -1,18 +1,18 @@
 """What `maintain` has proved about the bodies of deleted batches. Other rounds of maintenance prove nothing.
 
 A body leaves the lake in two steps: a purge takes it out of the current files of `content`, and a later VACUUM deletes the former
-ones. Each run records the steps that it has completed in the `cursors` column of its round. The entries are system times, so they
-stay true when later rounds carry them on.
+ones, which counts only once a listing lacks them. Each run records the steps that it has completed in the `cursors` column of its
+round. The entries are system times, so they stay true when later rounds carry them on.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from datetime import UTC, datetime, timedelta
 from typing import NamedTuple
 
 from pfspark.model.constants import MIN_TIME
-from pfspark.model.units import MAX_AHEAD, time_before
+from pfspark.model.units import MAX_AHEAD, counted, time_before
 from pfspark.storage.recovery import log_files
 from pfspark.storage.rounds import ledger_queries
 from pfspark.storage.rounds.cursors import from_micros, to_micros
@@ -20,8 +20,10 @@ from pfspark.storage.tables import Tables
 
 PURGED_BEFORE, PURGED_AT = "batches_purged_before", "batches_purged_at"
 """The batches that were deleted before the first time have been in no current file since the second."""
-VACUUMED_BEFORE = "content_vacuumed_before"
-"""The files that were replaced before this time are deleted."""
+VACUUMED_BEFORE = "files_gone_before"
+"""A listing has shown that the files which were replaced before this time are deleted."""
+UNDELETED = "files_undeleted"
+"""1 if the last run has listed a file that its VACUUM should have deleted, and otherwise 0."""
 SKIPPED = "content_steps_skipped"
 """1 if the catalog has refused a statement of the last run, and otherwise 0."""
 
@@ -34,12 +36,21 @@ class Evidence(NamedTuple):
         set_aside: The directory in which a repair has left files of `content`, if it has any.
         misdated: The latest time of a maintenance, if that is in the future.
         is_refused: Whether the catalog has refused a statement of the last run.
+        has_undeleted_files: Whether the last run has listed a file that should be gone.
     """
 
     erased_before: datetime
     set_aside: str | None
     misdated: datetime | None
     is_refused: bool
+    has_undeleted_files: bool
+
+
+class Listed(NamedTuple):
+    """What the listing of a table shows: the time before which replaced files are gone, and a phrase for any `undeleted` ones."""
+
+    gone_before: datetime
+    undeleted: str | None = None
 
 
 def of_purge(deleted_before: datetime) -> dict[str, int]:
@@ -47,21 +58,30 @@ def of_purge(deleted_before: datetime) -> dict[str, int]:
     return {PURGED_BEFORE: to_micros(deleted_before), PURGED_AT: to_micros(datetime.now(UTC))}
 
 
-def of_vacuum(tables: Tables, began: datetime) -> dict[str, int]:
-    """Return the entries for a VACUUM of `content` that `began` at a time or later."""
-    interval = tables.log.properties("content").get("delta.deletedFileRetentionDuration", "1 week")
-    retention = log_files.parse_interval(interval)
-    return {VACUUMED_BEFORE: to_micros(time_before(began, timedelta.max if retention is None else retention))}
+def list_table(tables: Tables, name: str, vacuum_began: datetime | None) -> Listed:
+    """Find out what a VACUUM of a table has really deleted.
+
+    Without `vacuum_began`, only the table's catalog may vacuum and list it. The history then shows how many files the catalog's
+    last VACUUM has listed, and how many it has deleted.
+    """
+    if vacuum_began:
+        files = tables.compactor.undeleted_files(name)
+        undeleted = f"{counted(len(files), 'expired file')}, such as {files[0]}" if files else None
+    elif logged := tables.compactor.last_vacuum(name):
+        vacuum_began = datetime.now(UTC) - logged.age
+        undeleted = counted(logged.undeleted, "expired file") if logged.undeleted else None
+    else:
+        return Listed(MIN_TIME)
+    if undeleted:
+        return Listed(MIN_TIME, undeleted)
+    retention = log_files.parse_interval(tables.log.properties(name).get("delta.deletedFileRetentionDuration", "1 week"))
+    return Listed(time_before(vacuum_began, timedelta.max if retention is None else retention))
 
 
-def of_catalog(tables: Tables) -> dict[str, int]:
-    """Return the entries for a VACUUM that the history of `content` shows since the last round of maintenance, if any."""
-    if not (rounds := ledger_queries.maintenance_rounds(tables)):
-        return {}
-    commits = sorted(tables.log.commits("content", rounds[-1].versions["content"]), key=lambda each: each["version"])
-    operations = (each["operation"] for each in commits)
-    has_ended = "VACUUM START" in operations and "VACUUM END" in operations  # the second search continues after the first
-    return of_vacuum(tables, rounds[-1].began) if has_ended else {}
+def of_listings(listings: Collection[Listed]) -> dict[str, int]:
+    """Return the entries for the listings of all tables that can have erased values."""
+    gone_before = min(each.gone_before for each in listings)
+    return {VACUUMED_BEFORE: to_micros(gone_before), UNDELETED: int(any(each.undeleted for each in listings))}
 
 
 def read(tables: Tables, now: datetime) -> Evidence:
@@ -75,8 +95,8 @@ def read(tables: Tables, now: datetime) -> Evidence:
         if not set_aside and max(latest, _time(each.cursors, PURGED_AT)) <= vacuumed_before:
             erased_before = max(erased_before, _time(each.cursors, PURGED_BEFORE))
         latest = max(latest, each.ended)
-    is_refused = bool(rounds and rounds[-1].cursors.get(SKIPPED))
-    return Evidence(erased_before, set_aside, latest if latest > now + MAX_AHEAD else None, is_refused)
+    last, misdated = rounds[-1].cursors if rounds else {}, latest if latest > now + MAX_AHEAD else None
+    return Evidence(erased_before, set_aside, misdated, bool(last.get(SKIPPED)), bool(last.get(UNDELETED)))
 
 
 def _time(entries: Mapping[str, int], key: str) -> datetime:

@@ -63,10 +63,12 @@ def maintain(runner: Runner, now: datetime | None, progress: Progress) -> dict[s
             for name in USER_TABLES:
                 table_creation.reset_retention(tables, name)
         vacuum_began = datetime.now(UTC)
-        is_vacuumed = "content" in _compact_files(tables, [*TABLES, *optional], compacted.rows, begin)
-        proved |= evidence.of_vacuum(tables, vacuum_began) if is_vacuumed else evidence.of_catalog(tables)
-        proved[evidence.SKIPPED] = int(not (is_rewritten and is_vacuumed))
-        cleanup.clean_logs(head.snapshot, optional)
+        vacuumed = dict.fromkeys(_compact_files(tables, [*TABLES, *optional], compacted.rows, begin), vacuum_began)
+        listings = {"content": _list_table(tables, "content", vacuumed.get("content"), begin)}
+        proved |= evidence.of_listings(listings.values())
+        proved[evidence.SKIPPED] = int(not (is_rewritten and listings.keys() <= vacuumed.keys()))
+        # The log may be all that shows a file to be expired.
+        cleanup.clean_logs(head.snapshot, optional, spared=[name for name, each in listings.items() if each.undeleted])
         tables.files.remove_old_snapshots()
         scratch.sweep(tables, started - scratch.MAX_AGE)
         peers = read_awaited_peers(runner.exchange.reader, head)
@@ -150,6 +152,16 @@ def _compact_files(tables: Tables, names: Collection[str], to_rewrite: Collectio
         else:
             begin(f"skipped OPTIMIZE or VACUUM of {name}: its catalog manages the table and must run them")
     return completed
+
+
+def _list_table(tables: Tables, name: str, vacuum_began: datetime | None, begin: Progress) -> evidence.Listed:
+    """Check what the VACUUM of a table has deleted, and warn if it has left files behind."""
+    begin(f"listing {name}")
+    listed = evidence.list_table(tables, name, vacuum_began)
+    if listed.undeleted:
+        remedy = "Allow VACUUM to delete files there, or delete them yourself."
+        logger.warning("Table `%s` in %s still has %s. %s", name, tables.where, listed.undeleted, remedy)
+    return listed
 
 
 def _rewrite(compacted: Compacted, progress: Progress, head: Head) -> tuple[Counter[str], dict[str, str]]:

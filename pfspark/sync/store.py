@@ -144,6 +144,9 @@ class Site(AnyStore, Protocol):
     def read_folders(self) -> SchemaFolders:
         """Return the folders as they are now."""
 
+    def former_folders(self) -> dict[str, str]:
+        """Return the tables' folders that are deleted, or of which the store has no replica: each table's name by folder ID."""
+
     def limits_of_other_folders(self) -> dict[str, str]:
         """Return what this store has passed to `set_limits` for the folders with other paths, by path."""
 

@@ -1,10 +1,13 @@
 """Search a lake for the values of replicated rows, with nothing but Arrow."""
 
+from datetime import timedelta
 from pathlib import Path
 
 import pyarrow as pa
 import pyarrow.parquet as pq
 from deltalake import DeltaTable
+
+from pfspark.storage.delta import table_creation
 
 ARROW_STREAM = b"\xff\xff\xff\xff"
 
@@ -42,3 +45,10 @@ def in_any_file(lake: Path, values) -> dict[str, Path]:
         texts = [raw.decode("latin-1"), *(_texts(pq.ParquetFile(file).read()) if raw.startswith(b"PAR1") else ())]
         found |= {value: file for value in values if any(value in each for each in texts)}
     return found
+
+
+def without_history(monkeypatch, *lakes) -> None:
+    """Let Delta delete what some lakes replace at once, because its clock does not follow that of a test."""
+    monkeypatch.setattr(table_creation, "_retention_for", lambda _: dict.fromkeys(table_creation.RETENTION, "interval 0 hours"))
+    for each in lakes:
+        table_creation.set_history(each._context.tables, timedelta(days=2))

@@ -2,7 +2,9 @@
 
 import os
 import shutil
+import time
 from datetime import timedelta
+from pathlib import Path
 
 import pyarrow.parquet as pq
 import pytest
@@ -13,10 +15,12 @@ from pfspark.maintenance import steps  # noqa: F401 - only loaded modules get th
 from pfspark.maintenance.rounds import run_maintenance_round
 from pfspark.storage.backends.local.compactor import LocalCompactor
 from pfspark.storage.backends.spark.writer import SparkWriter
-from pfspark.storage.recovery import content_files
+from pfspark.storage.delta import delta_rs
+from pfspark.storage.recovery import content_files, log_files
 from pfspark.sync.table.rows.row_identity import RowIdentity
-from tests.support.lake_contents import in_any_file, in_bodies
+from tests.support.lake_contents import in_any_file, in_bodies, without_history
 from tests.support.schemas import settle
+from tests.support.selection import only
 from tests.tables.test_erasure import PEOPLE, day, lake_of, start_erasing
 
 KEYS = {"t": "id", "mistake": "id"}
@@ -190,6 +194,64 @@ def test_erasure_is_overdue_while_a_repair_has_set_a_file_aside(swept):
     assert f"{content}/_damaged" in overdue_on(swept, 61)
     shutil.rmtree(content / "_damaged")
     assert not overdue_on(swept, 61)
+
+
+def ignoring_deletion_of(file, monkeypatch):
+    """Put a file back after each VACUUM. That of Spark ends in the same way if the storage refuses to delete it."""
+    copy, vacuum = shutil.copy2(file, file.parent.parent.with_name("undeletable")), LocalCompactor._vacuum
+
+    def vacuum_and_put_back(self, name):
+        has_run = vacuum(self, name)
+        shutil.copy2(copy, file)
+        return has_run
+
+    monkeypatch.setattr(LocalCompactor, "_vacuum", vacuum_and_put_back)
+    monkeypatch.setattr(LocalCompactor, "_fits_in_one_row_group", lambda _, name: name != "content")
+
+
+@pytest.mark.integration
+@pytest.mark.data_loss
+@pytest.mark.parametrize("cause", only("undeletable", among=["undeletable", "undeletable, listed by Spark", "dated ahead"]))
+def test_erasure_is_overdue_while_a_listing_shows_an_expired_file(swept, monkeypatch, caplog, cause):
+    content = swept.path.with_name("lake") / "content"
+    first_copy = Path(min(DeltaTable(content).file_uris(), key=os.path.getmtime))
+    without_history(monkeypatch, swept.lake)
+    with monkeypatch.context() as patch:
+        if cause == "dated ahead":
+            os.utime(first_copy, (time.time() + 86_400,) * 2)
+        else:
+            ignoring_deletion_of(first_copy, patch)
+        if "Spark" in cause:
+            patch.setattr(delta_rs, "expired_files", lambda _: None)
+            patch.setattr(log_files, "expired_data_files", lambda *_: set())
+        maintain_on(swept, 14, 15)
+    assert first_copy.exists() and f"still has 1 expired file, such as {first_copy.name}" in caplog.text
+    assert "VACUUM has not deleted" in overdue_on(swept, 61)
+    if cause == "dated ahead":
+        first_copy.unlink()
+    maintain_on(swept, 61)
+    assert not first_copy.exists() and not overdue_on(swept, 61)
+
+
+@pytest.mark.integration
+@pytest.mark.data_loss
+@pytest.mark.parametrize("limit", only("exclude", among=["exclude", "sites"]))
+def test_rows_of_a_table_that_was_only_passing_through_are_watched_until_they_are_erased(hosts, limit):
+    """US pulls the rows together with the end of its replica, so none of its calls sees the table."""
+    eu, us = hosts
+    eu["t"].create(PEOPLE), eu.replicate()
+    for each in hosts:
+        each.declare(**{"exclude": ["t"]} if limit == "exclude" else {"tables": {"t": {"sites": ["eu"]}}})
+    eu.replicate(), us.replicate()
+    assert in_bodies(lake_of(us), {"name-003"}) and not us.failed_check()
+    if limit == "sites":
+        pass_days(hosts, 1, 12, maintains=False)
+    with day(61):
+        eu.replicate(), us.replicate()
+        assert "pfspark maintain" in us.failed_check()
+    if limit == "sites":
+        maintain_on(us, 62, 93), pass_days(hosts, 93, maintains=False)
+        assert not in_bodies(lake_of(us), {"name-003"}) and not us.failed_check()
 
 
 @pytest.mark.exhaustive

@@ -86,6 +86,16 @@ class _LakeSite(LakeAccess):
         }
         return SchemaFolders(tables, limits, exists=bool(roots), erase_within=shortest_erasure_limit(view, roots))
 
+    def former_folders(self) -> dict[str, str]:
+        with self._context.pinned():
+            view = StoreView(RelatedFolders(self.current(), self.org, self.name).of_path(self.root_path), self.name)
+            roots = [ROOT]
+            for name in self.root_path.split("/")[1:]:  # the schema's folder may be deleted too
+                roots = [each for parent in roots for each in view.named(parent, name)]
+            view = StoreView(RelatedFolders(self.current(), self.org, self.name).of_subtrees(roots) if roots else {}, self.name)
+        closed = {each: folder for each, folder in view.folders.items() if view.path(each) is None or not folder.is_open}
+        return {each: unescape_name(folder.name).lower() for each, folder in closed.items() if folder.parent in roots}
+
     def limits_of_other_folders(self) -> dict[str, str]:
         with self._context.pinned():
             lookup, of_store = self.current(), {"org": self.org, "store": self.name}

@@ -66,6 +66,7 @@ class Sweeps(BaseModel, frozen=True):
     Attributes:
         due_at: The time of the next one, and `at` that of the last one or of the first call.
         limit_s: The limit of the erasure in seconds during the last one, if there was one.
+        round: The round up to which the sweeps have looked for batches in folders that no call has seen.
         by_table: The tables that need watching, by their names in lower case.
         overdue: The tables whose erasure is overdue, or cannot be in time.
     """
@@ -73,6 +74,7 @@ class Sweeps(BaseModel, frozen=True):
     due_at: datetime
     at: datetime | None = None
     limit_s: int | None = None
+    round: int = 0
     by_table: dict[str, SweptTable] = {}
     overdue: dict[str, Overdue] = {}
 

@@ -116,7 +116,7 @@ class _Directory(BackendKind):
         commits = LocalCommits(location, log, reading.log_checks, hook)
         settings = LocalSettings(location, log, commits)
         writer = LocalWriter(location, log.memory, reading.reader, commits, settings)
-        compactor = LocalCompactor(location, commits, settings, writer, reading.driver)
+        compactor = LocalCompactor(location, commits, settings, writer, reading.driver, log)
         files, recovery = LocalFiles(location.path, log), LocalRecovery(location, log, reading.log_checks, reading.reader)
         return Writing(commits, settings, writer, compactor, files, recovery, LocalAccess(location), LocalScratch(location))
 

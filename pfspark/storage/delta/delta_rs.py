@@ -357,6 +357,15 @@ def optimize_and_vacuum(table_dir: Path, *, optimize: bool = True, before_vacuum
     return False
 
 
+def expired_files(table_dir: Path) -> set[str] | None:
+    """List a table, and return the names of the data files that VACUUM would delete, or None if Spark is required."""
+    with attempt("list the expired files of", table_dir), open_plain(table_dir) as table:
+        if _can_parse_retention(table):
+            due = (table_dir / each for each in table.vacuum(full=True))  # it also names deleted files that have a tombstone
+            return {each.name for each in due if ".parquet" in each.name and presence.exists(each)}
+    return None
+
+
 def set_properties(table_dir: Path, properties: Mapping[str, str]) -> bool:
     """Set table properties, and return whether that succeeded."""
     with attempt("set the properties of", table_dir), _open_for_write(table_dir) as table:

@@ -98,6 +98,18 @@ def remove_expired(table: Path, retention: str, pinned: int) -> None:
             path.unlink(missing_ok=True)
 
 
+def expired_data_files(table: Path, retention: str) -> set[str]:
+    """Return the names of the data files that still exist, although a commit has removed them before the `retention` interval."""
+    if (span := parse_interval(retention)) is None:
+        return set()
+    log, cutoff_ms = Log(table), (time.time() - span.total_seconds()) * 1000
+    commits = filter(None, map(log.commit, sorted(log.commits)))
+    expired = takewhile(lambda each: each.info.get("timestamp", 0) < cutoff_ms, commits)
+    if not (remaining := {name for each in expired for name in each.removed if presence.exists(table / name)}):
+        return set()
+    return {Path(each).name for each in remaining - log.data_files(log.latest).keys()}  # a repair can restore a file
+
+
 def remove_staging_files(table: Path) -> None:
     """Delete the temporary files that killed writers left."""
     cutoff = time.time() - STAGING_AGE.total_seconds()

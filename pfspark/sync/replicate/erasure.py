@@ -113,12 +113,21 @@ def is_unread(store: AnyStore, round: int) -> bool:
 def with_removal(store: AnyStore, table: SweptTable, since: datetime, now: datetime) -> SweptTable:
     """Return a table's sweep status with a new `Removal`, because batches have just left its folder.
 
-    `since` is the earliest time at which their values can have been superseded. Beyond `MAX_REMOVALS`, the newest removals are
-    merged into the new one.
+    `since` is the earliest time at which their values can have been superseded.
     """
-    kept, merged = table.removals[: MAX_REMOVALS - 1], table.removals[MAX_REMOVALS - 1 :]
-    since, round = min([since, *(each.since for each in merged)]), store.runner.last_snapshot().row.round
-    return table.model_copy(update={"removals": [*kept, Removal(since=since, at=now, round=round, is_unread=True)]})
+    return including(table, Removal(since=since, at=now, round=store.runner.last_snapshot().row.round, is_unread=True))
+
+
+def including(table: SweptTable, removal: Removal) -> SweptTable:
+    """Return a table's sweep status with a further removal. Beyond `MAX_REMOVALS`, the newest ones are merged with it."""
+    kept, newest = table.removals[: MAX_REMOVALS - 1], [*table.removals[MAX_REMOVALS - 1 :], removal]
+    merged = Removal(
+        since=min(each.since for each in newest),
+        at=max(each.at for each in newest),
+        round=max(each.round for each in newest),
+        is_unread=any(each.is_unread for each in newest),
+    )
+    return table.model_copy(update={"removals": [*kept, merged]})
 
 
 def with_folders(
@@ -212,6 +221,9 @@ def _missing_evidence(evidence: Evidence, commands: Commands) -> str:
     if evidence.misdated:
         cause = f", because it was maintained under a wrong clock, whose files Delta keeps beyond {evidence.misdated:%Y-%m-%d}"
         return f"{cause}. Replace the lake. The section 'A wrong clock' has the steps: {run('docs', 'recovery')}"
+    if evidence.has_undeleted_files:
+        cause = ", because VACUUM has not deleted some of its expired files"
+        return f"{cause}. Allow it to delete files there. To try again, and to see which are left, {maintain}"
     if evidence.is_refused:
         cause = ", because its catalog refuses VACUUM or REORG of the table content"
         remedy = "Let the catalog run VACUUM every day. If that table has deletion vectors, turn them off and let it run REORG"

@@ -61,6 +61,9 @@ class _Schema:
     def read(self) -> Mapping[str, SweptFolder]:
         return self.swept(self.request.site.read_folders())
 
+    def former_folders(self) -> Mapping[str, str]:
+        return self.request.site.former_folders()
+
     def describe(self, name: str) -> tuple[str, Commands]:
         return self.request.schema.show(name), self.request.commands_for(name)
 

@@ -21,7 +21,7 @@ from pfspark.spark.execution.evaluator import Evaluator
 from pfspark.storage.delta import table_creation
 from pfspark.sync.control.exclusion import Renew
 from pfspark.sync.control.health import storable
-from pfspark.sync.replicate import abandoned_tables, erasure
+from pfspark.sync.replicate import abandoned_tables, erasure, former_folders
 from pfspark.sync.replicate.folder_sweep import Copy, FolderSweep, sweep_folder
 from pfspark.sync.replicate.member import GROUP
 from pfspark.sync.store import AnyStore, Store
@@ -53,6 +53,9 @@ class SweptSync(Protocol):
 
     def read(self) -> Mapping[str, SweptFolder]:
         """Return their folders as they are now, by the names of the tables."""
+
+    def former_folders(self) -> Mapping[str, str]:
+        """Return the name of the table of each folder that is deleted, or of which the store has no replica, by its ID."""
 
     def describe(self, name: str) -> tuple[str, Commands]:
         """Return how messages show a table, and their commands. The table may have no folder any more."""
@@ -111,7 +114,8 @@ class Sweeper:
         self.renew()
         has_edits, unswept = self.sync.delete_superseded(), _unswept(last, limit, now)
         with self.site.new_pass():
-            folders = sorted(self.sync.read().items())
+            folders, round = sorted(self.sync.read().items()), self.site.runner.last_snapshot().row.round
+            unseen = former_folders.removals(self.site, self._unseen_folders(last), last, now) if limit else []
         tables = dict(self._without_folders(last, {name for name, _ in folders}, now)) if limit else {}
         forgotten = self._forgotten_copies() if limit else []
         for group in (dict(folders[first : first + GROUP]) for first in range(0, len(folders), GROUP)):
@@ -138,8 +142,15 @@ class Sweeper:
                     swept, is_changed = earlier.model_copy(update={"failure": storable(failure)}), True
                 tables |= {name: swept} if swept else {}
                 has_edits |= is_changed
-        updates = {"due_at": _next_sweep(tables.values(), limit, now), "at": now, "by_table": tables}
+        for name, removal in unseen:
+            tables[name] = erasure.including(tables.get(name, SweptTable(at=now)), removal)
+        updates = {"due_at": _next_sweep(tables.values(), limit, now), "at": now, "round": round, "by_table": tables}
         return last.model_copy(update=updates), has_edits
+
+    def _unseen_folders(self, last: Sweeps) -> dict[str, str]:
+        """Return the former folders that the `last` status does not watch, such as one that came and went between two calls."""
+        watched = {each for table in last.by_table.values() for each in (table.folder, *table.superseded)}
+        return {each: name for each, name in self.sync.former_folders().items() if each not in watched}
 
     def _without_folders(self, last: Sweeps, names: Collection[str], now: datetime) -> Iterator[tuple[str, SweptTable]]:
         """Yield the name and status of each table whose folder is gone, for as long as its rows may be in the lake's files."""

@@ -23,7 +23,7 @@ def sweep_after_pass(request: Request, last: Sweeps | None, renew: Renew) -> tup
 
 @dataclass(frozen=True)
 class _OnlyFolder:
-    """The one table of `sync_table` as a `SweptSync`. It has no superseded folders."""
+    """The one table of `sync_table` as a `SweptSync`. It has no other folders."""
 
     request: Request
 
@@ -31,6 +31,9 @@ class _OnlyFolder:
         store = self.request.store
         folder = open_folder(store.current(), store.org, store.name, store.root, store.root_path)
         return {store.root_path: SweptFolder(store, folder, {}, is_left_out=False)}
+
+    def former_folders(self) -> dict[str, str]:
+        return {}
 
     def describe(self, name: str) -> tuple[str, Commands]:
         return self.request.name.shown, self.request.commands

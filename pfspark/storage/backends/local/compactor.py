@@ -13,11 +13,13 @@ from pfspark.spark.data import limits
 from pfspark.storage.backends.local.location import DirectoryLocation
 from pfspark.storage.backends.spark.commits import Commits
 from pfspark.storage.backends.spark.compactor import SparkCompactor
+from pfspark.storage.backends.spark.log import SparkLog
 from pfspark.storage.backends.spark.reader import DriverReader
 from pfspark.storage.backends.spark.settings import TableSettings
 from pfspark.storage.backends.spark.writer import SparkWriter
 from pfspark.storage.backends.table_rows import has_bodies
 from pfspark.storage.delta import delta_rs
+from pfspark.storage.recovery import log_files
 from pfspark.storage.rounds.ledger import LEDGER, ROUND_TABLES
 
 MAX_LEDGER_FILES = 50
@@ -28,10 +30,11 @@ class LocalCompactor(SparkCompactor):
     """Compacts a table when it has many small files. Spark takes over where delta-rs cannot."""
 
     def __init__(
-        self, location: DirectoryLocation, commits: Commits, settings: TableSettings, writer: SparkWriter, driver: DriverReader
-    ) -> None:
+        self, location: DirectoryLocation, commits: Commits, settings: TableSettings, writer: SparkWriter, driver: DriverReader,
+        log: SparkLog,
+    ) -> None:  # fmt: skip
         super().__init__(location, commits, settings, writer)
-        self._directory, self._driver = location, driver
+        self._directory, self._driver, self._log = location, driver, log
 
     def _optimize_and_vacuum(self, name: str, optimize: bool) -> bool:
         if optimize and self._fits_in_one_row_group(name) and self._with_delta_rs(name, optimize=True):
@@ -46,6 +49,14 @@ class LocalCompactor(SparkCompactor):
         return table_dir is not None and delta_rs.optimize_and_vacuum(
             table_dir, optimize=optimize, before_vacuum=lambda: self._commits.sync(name)
         )
+
+    def _expired_files(self, name: str) -> set[str]:
+        """Include the files that only the log shows to be expired. `VACUUM` spares one that a copy or a clock has dated later."""
+        table_dir = self._directory.delta_rs_path(name)
+        listed = delta_rs.expired_files(table_dir) if table_dir else None
+        retention = self._log.properties(name).get("delta.deletedFileRetentionDuration", "1 week")
+        logged = log_files.expired_data_files(self._directory.path / name, retention)
+        return logged | (super()._expired_files(name) if listed is None else listed)
 
     def compact_by_file_count(self) -> None:
         """Compact the ledger, round tables and bodies once the ledger has many files.

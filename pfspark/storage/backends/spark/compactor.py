@@ -3,7 +3,14 @@
 from __future__ import annotations
 
 import logging
+import time
 from collections import Counter
+from datetime import timedelta
+from itertools import pairwise
+from typing import Any, NamedTuple
+
+from pyspark.sql import Column
+from pyspark.sql import functions as F
 
 from pfspark.errors import LakeError
 from pfspark.spark.runtime.tuning import optimizing_small_files
@@ -12,7 +19,7 @@ from pfspark.storage.backends.spark.location import Location
 from pfspark.storage.backends.spark.settings import TableSettings
 from pfspark.storage.backends.spark.writer import SparkWriter
 from pfspark.storage.delta import delta_rs
-from pfspark.storage.failures import is_blocked_by_catalog
+from pfspark.storage.failures import SPARK_ERRORS, is_blocked_by_catalog, read_error
 from pfspark.storage.rounds.ledger import LEDGER
 
 logger = logging.getLogger(__name__)
@@ -21,6 +28,15 @@ REMOTE_COMPACTION_ROUNDS = 100
 """The rounds or appends between two compactions. Counting a table's files would take a query."""
 OPTIMIZED_FILE_SIZE = 64 << 20
 """The largest file that Spark's compaction writes. The deletion of one body rewrites its whole file."""
+MAX_LISTED_FILES = 1_000
+"""The most files that `VACUUM ... DRY RUN` returns."""
+
+
+class LoggedVacuum(NamedTuple):
+    """A `VACUUM` in a table's history: how long ago it began, and how many of the files that it had listed it has not deleted."""
+
+    age: timedelta
+    undeleted: int
 
 
 class SparkCompactor:
@@ -46,6 +62,45 @@ class SparkCompactor:
 
     def _vacuum(self, name: str) -> bool:
         return self._run_unless_managed("VACUUM", name)
+
+    def undeleted_files(self, name: str) -> list[str]:
+        """List a table that was just vacuumed, and return the data files that should be gone.
+
+        Spark's `VACUUM` reports success even if it could not delete a file.
+        """
+        if not (listed := self._expired_files(name)):
+            return []
+        with self._commits.lock(name), self._commits.durable(name):
+            self._vacuum(name)  # their retention may only just have ended
+        remaining = self._expired_files(name)
+        return sorted(remaining if len(remaining) >= MAX_LISTED_FILES else remaining & listed)
+
+    def _expired_files(self, name: str) -> set[str]:
+        """Return the names of the data files in a table's directory that no version within its retention has."""
+        try:
+            listed = self._location.spark.sql(f"VACUUM {self._location.name(name)} FULL DRY RUN").collect()
+        except SPARK_ERRORS as error:
+            raise read_error(self._location.where, name, error) from error
+        return {file for (path,) in listed if ".parquet" in (file := path.rpartition("/")[2])}
+
+    def last_vacuum(self, name: str) -> LoggedVacuum | None:
+        """Return the last `VACUUM` of a table that has ended, whoever has run it, or None if the history shows none."""
+        commits = self._last_logged(name, F.col("operation").isin("VACUUM START", "VACUUM END"), 3)
+        for end, start in pairwise(commits):
+            if (start["operation"], end["operation"]) == ("VACUUM START", "VACUUM END"):
+                listed, deleted = (start["metrics"] or {}).get("numFilesToDelete"), (end["metrics"] or {}).get("numDeletedFiles")
+                age = timedelta(seconds=max(0, time.time() - start["seconds"]))
+                return None if listed is None or deleted is None else LoggedVacuum(age, max(0, int(listed) - int(deleted)))
+        return None
+
+    def _last_logged(self, name: str, condition: Column, count: int) -> list[Any]:
+        """Return the `operation`, the `metrics` and the Unix time in `seconds` of some last commits, newest first."""
+        columns = "operation", "operationMetrics AS metrics", "unix_seconds(timestamp) AS seconds"
+        try:
+            history = self._location.spark.sql(f"DESCRIBE HISTORY {self._location.name(name)}").where(condition)
+            return history.orderBy(F.desc("version")).limit(count).selectExpr(*columns).collect()
+        except SPARK_ERRORS as error:
+            raise read_error(self._location.where, name, error) from error
 
     def purge_deleted_rows(self, name: str) -> bool:
         """Rewrite the files in which deletion vectors only hide rows. Return False if only the table's catalog may do that."""
