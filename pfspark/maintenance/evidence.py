@@ -3,17 +3,19 @@
 A body leaves the lake in two steps: a purge takes it out of the current files of `content`, and a later VACUUM deletes the former
 ones, which counts only once a listing lacks them. Each run records the steps that it has completed in the `cursors` column of its
 round. The entries are system times, so they stay true when later rounds carry them on.
+
+The keys of deleted rows take the same steps in the `KEY_TABLES`, and must leave the Delta logs of these tables too.
 """
 
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping
-from datetime import UTC, datetime, timedelta
+from datetime import UTC, datetime
 from typing import NamedTuple
 
 from pfspark.model.constants import MIN_TIME
 from pfspark.model.units import MAX_AHEAD, counted, time_before
-from pfspark.storage.recovery import log_files
+from pfspark.storage.delta import table_creation
 from pfspark.storage.rounds import ledger_queries
 from pfspark.storage.rounds.cursors import from_micros, to_micros
 from pfspark.storage.tables import Tables
@@ -33,7 +35,7 @@ class Evidence(NamedTuple):
 
     Attributes:
         erased_before: No file has a batch that was deleted before this time, unless a peer had yet to pull it.
-        set_aside: The directory in which a repair has left files of `content`, if it has any.
+        set_aside: The directory in which a repair has left files with bodies or keys, if there is one.
         misdated: The latest time of a maintenance, if that is in the future.
         is_refused: Whether the catalog has refused a statement of the last run.
         has_undeleted_files: Whether the last run has listed a file that should be gone.
@@ -74,8 +76,14 @@ def list_table(tables: Tables, name: str, vacuum_began: datetime | None) -> List
         return Listed(MIN_TIME)
     if undeleted:
         return Listed(MIN_TIME, undeleted)
-    retention = log_files.parse_interval(tables.log.properties(name).get("delta.deletedFileRetentionDuration", "1 week"))
-    return Listed(time_before(vacuum_began, timedelta.max if retention is None else retention))
+    return Listed(time_before(vacuum_began, table_creation.file_retention(tables, name)))
+
+
+def with_log(tables: Tables, name: str, listed: Listed) -> Listed:
+    """Return the listing of a table whose log has keys. The files that this still describes do not count as gone."""
+    if (age := tables.compactor.oldest_deletion(name)) is None:
+        return listed
+    return listed._replace(gone_before=min(listed.gone_before, time_before(datetime.now(UTC), age)))
 
 
 def of_listings(listings: Collection[Listed]) -> dict[str, int]:
@@ -86,7 +94,7 @@ def of_listings(listings: Collection[Listed]) -> dict[str, int]:
 
 def read(tables: Tables, now: datetime) -> Evidence:
     """Return what the ledger and the lake's directory show."""
-    rounds, set_aside = ledger_queries.maintenance_rounds(tables), tables.files.set_aside_bodies()
+    rounds, set_aside = ledger_queries.maintenance_rounds(tables), tables.files.set_aside_values()
     past = (each for each in rounds if each.ended <= now + MAX_AHEAD)
     vacuumed_before = max((_time(each.cursors, VACUUMED_BEFORE) for each in past), default=MIN_TIME)
     erased_before = latest = MIN_TIME

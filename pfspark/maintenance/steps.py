@@ -22,7 +22,7 @@ from pfspark.maintenance.compaction import Compacted, Progress
 from pfspark.maintenance.hosts.acknowledgements import read_awaited_peers
 from pfspark.maintenance.purging import Purge
 from pfspark.maintenance.rounds import fence_writers, run_maintenance_round
-from pfspark.model.schemas import IMAP_MAPPING, TABLES
+from pfspark.model.schemas import IMAP_MAPPING, KEY_TABLES, TABLE_RECORDS, TABLES
 from pfspark.replication.head import Head
 from pfspark.replication.runner import Runner
 from pfspark.storage import cleanup, scratch
@@ -52,23 +52,29 @@ def maintain(runner: Runner, now: datetime | None, progress: Progress) -> dict[s
         purge.record(runner.head())
         head = fence_writers(runner)
         removed = Counter({"content": purge.complete(head)})
-        is_rewritten = _purge_hidden_bodies(tables, begin)
-        proved = evidence.of_purge(purge.covered) if purge.covered and is_rewritten else {}
         removed += _remove_uncommitted(tables, head.snapshot, begin)
-        if IMAP_MAPPING in (optional := table_creation.optional_tables(tables)):
-            _shorten_mapping_history(tables)
+        optional = table_creation.optional_tables(tables)
+        for name in (each for each in optional if each in KEY_TABLES):
+            _shorten_history(tables, name)
+        if IMAP_MAPPING in optional:
             removed[IMAP_MAPPING] = _compact_mapping(head, begin)
+        with_keys = [each for each in optional if each in KEY_TABLES and TABLE_RECORDS in optional]
+        is_rewritten = all([_purge_hidden_rows(tables, name, begin) for name in ("content", *with_keys)])  # each is tried
+        proved = evidence.of_purge(purge.covered) if purge.covered and is_rewritten else {}
         compacted = compaction.compact(head.snapshot, head.state.evaluator)
         if head.snapshot.first_round > 1:  # a former backup, which no longer needs the versions that its `copied` row pins
             for name in USER_TABLES:
                 table_creation.reset_retention(tables, name)
         vacuum_began = datetime.now(UTC)
         vacuumed = dict.fromkeys(_compact_files(tables, [*TABLES, *optional], compacted.rows, begin), vacuum_began)
-        listings = {"content": _list_table(tables, "content", vacuumed.get("content"), begin)}
-        proved |= evidence.of_listings(listings.values())
-        proved[evidence.SKIPPED] = int(not (is_rewritten and listings.keys() <= vacuumed.keys()))
+        listings = {name: _list_table(tables, name, vacuumed.get(name), begin) for name in ("content", *with_keys)}
+        for name in with_keys:
+            _let_log_expire(tables, name)
         # The log may be all that shows a file to be expired.
         cleanup.clean_logs(head.snapshot, optional, spared=[name for name, each in listings.items() if each.undeleted])
+        listings |= {name: evidence.with_log(tables, name, listings[name]) for name in with_keys}
+        proved |= evidence.of_listings(listings.values())
+        proved[evidence.SKIPPED] = int(not (is_rewritten and listings.keys() <= vacuumed.keys()))
         tables.files.remove_old_snapshots()
         scratch.sweep(tables, started - scratch.MAX_AGE)
         peers = read_awaited_peers(runner.exchange.reader, head)
@@ -96,15 +102,15 @@ def _without_rounds(tables: Tables, name: str) -> Iterator[None]:
         yield
 
 
-def _purge_hidden_bodies(tables: Tables, begin: Progress) -> bool:
-    """Remove deleted bodies from the files of `content` if it has deletion vectors, which a platform may enable by default.
+def _purge_hidden_rows(tables: Tables, name: str, begin: Progress) -> bool:
+    """Remove the deleted rows from the files of a table if it has deletion vectors, which a platform may enable by default.
 
     Return False if its catalog has refused that.
     """
-    if tables.log.properties("content").get("delta.enableDeletionVectors", "").lower() == "true":
-        begin("purging deleted bodies")
-        if not tables.compactor.purge_deleted_rows("content"):
-            begin("skipped REORG of content: its catalog manages the table and must run it")
+    if tables.log.properties(name).get("delta.enableDeletionVectors", "").lower() == "true":
+        begin(f"purging the deleted rows of {name}")
+        if not tables.compactor.purge_deleted_rows(name):
+            begin(f"skipped REORG of {name}: its catalog manages the table and must run it")
             return False
     return True
 
@@ -121,11 +127,18 @@ def _remove_uncommitted(tables: Tables, snapshot: Snapshot, begin: Progress) -> 
     return removed
 
 
-def _shorten_mapping_history(tables: Tables) -> None:
+def _shorten_history(tables: Tables, name: str) -> None:
     try:
-        table_creation.shorten_mapping_history(tables)
+        table_creation.shorten_history(tables, name)
     except LakeError as error:  # a user may be allowed to write the table, but not to alter it
-        logger.warning("Table `%s` keeps more history than it needs. %s", IMAP_MAPPING, error)
+        logger.warning("Table `%s` keeps more history than it needs. %s", name, error)
+
+
+def _let_log_expire(tables: Tables, name: str) -> None:
+    try:
+        tables.compactor.let_log_expire(name, table_creation.file_retention(tables, name))
+    except LakeError as error:  # as in `_shorten_history`
+        logger.warning("The Delta log of table `%s` may keep the keys of deleted rows. %s", name, error)
 
 
 def _compact_mapping(head: Head, begin: Progress) -> int:

@@ -328,6 +328,8 @@ TABLES |= by_name(_stored(view) for view in (*VIEWS.values(), _DEFERRED) if view
 
 IMAP_MAPPING, MICRO_BATCHES, PENDING_PURGES = "imap_mapping", "micro_batches", "pending_purges"
 TABLE_RECORDS, SYNC_REQUESTS, SYNC_VERIFICATIONS = "table_records", "sync_requests", "sync_verifications"
+KEY_TABLES = IMAP_MAPPING, TABLE_RECORDS, SYNC_VERIFICATIONS
+"""The tables that can have the keys of replicated rows, in their rows and in the statistics of their Delta logs."""
 BASE_SUFFIX = "/base"
 """Ends the `pair` of the rows of `table_records` that list the batches which stand in for records."""
 OPTIONAL_TABLES = by_name(

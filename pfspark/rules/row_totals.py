@@ -8,6 +8,7 @@ from typing import Any
 from pyspark.sql import Column, DataFrame
 from pyspark.sql import functions as F
 
+from pfspark.rules import erased_keys
 from pfspark.rules.row_decisions import Edit, RowAction, Wait, counted_hash
 from pfspark.spark.graph.dag import rule
 
@@ -51,6 +52,7 @@ class Totals:
     sent_rows: int = _count_if(f"edit = '{Edit.SENT}' and current is not null")
     sent_insertions: int = _count_if(f"edit = '{Edit.SENT}' and current is not null and not had_row")
     sent_deletions: int = _count_if(f"edit = '{Edit.SENT}' and current is null")
+    sent_erased_keys: int = _count_if(f"edit = '{Edit.SENT}' and startswith(key, '{erased_keys.FIRST}')")
     deleted_rows: int = _count_if(f"edit = '{Edit.SENT}' and current is null and had_row")
     new_deletions: int = _count_if(f"{_IS_DELETED_HERE} and startswith(waited_for, '{Wait.SEND}') is not true")
     deleted_twice: int = _count_if(

@@ -209,7 +209,7 @@ def test_sync_records_of_an_earlier_release_lose_only_their_history(lake, tmp_pa
     add_saves(lake, 310, 9, (IMAP_MAPPING,))
     tables.writer.append(IMAP_MAPPING, rows_of(IMAP_MAPPING, [{"id": "new"}]))
     for _ in range(2):
-        table_creation.shorten_mapping_history(tables)
+        table_creation.shorten_history(tables, IMAP_MAPPING)
     tables.compactor.optimize_and_vacuum(IMAP_MAPPING, optimize=False)
     cleanup.clean_logs(tables.snapshot(), [IMAP_MAPPING])
     log = Log(lake / IMAP_MAPPING)

@@ -24,6 +24,8 @@ NO_EXPIRY = "--conf spark.storage.blockManagerHeartbeatTimeoutMs=36500d pyspark-
 HOSTS = ("eu", "us", "ap")
 ERASED = {"name-000003", "name-030004", "name-000005", "added-at-ap", "dropped-7"}
 KEPT = {"name-000006", "name-039999", "overwritten", "kept-at-ap", "other-7"}
+KEPT_KEYS = "because ap runs an older release"
+"""The problem at the other sites, which cannot erase the keys of deleted rows in time."""
 WORKER = """
 import json, os, sys, traceback
 from datetime import timedelta
@@ -105,7 +107,8 @@ class Story:
 
     def replicate(self, host: str, options: str = "") -> dict:
         results = self.at(host, f"lake.replicate({f'{self.root}/{host} data/sales'!r}, {options})")
-        assert not [each["problem"] for each in results.values() if each["problem"]], (self.day, host, results)
+        problems = [each["problem"] for each in results.values() if each["problem"]]
+        assert all(self.day >= 30 and KEPT_KEYS in each for each in problems), (self.day, host, results)
         return results
 
     def next_day(self) -> None:

@@ -24,6 +24,13 @@ class Removal(BaseModel, frozen=True):
     is_unread: bool = False
 
 
+class Postponement(BaseModel, frozen=True):
+    """The `sites` whose earlier release keeps the keys of deleted rows from being erased, and `since` when these may wait."""
+
+    sites: list[str]
+    since: datetime
+
+
 class SweptTable(BaseModel, frozen=True):
     """What the sweeps have found in one table's folder.
 
@@ -34,6 +41,7 @@ class SweptTable(BaseModel, frozen=True):
             values can have been superseded.
         folder: The ID of the folder, unless that is gone. If it is a temporary one, the next sweep replaces it.
         superseded: The other folders that the table has had, by ID. Each has the same time as an awaited change set.
+        postponement: Why the keys of its deleted rows are not erased yet.
         is_abandoned: Whether the folder has rows, although no site replicates the table.
         failure: Why a later sweep has failed.
     """
@@ -45,12 +53,15 @@ class SweptTable(BaseModel, frozen=True):
     removals: list[Removal] = []
     folder: str | None = None
     superseded: dict[str, datetime] = {}
+    postponement: Postponement | None = None
     is_abandoned: bool = False
     failure: str | None = None
 
     def starts(self) -> Iterator[datetime]:
         """Yield each time from which the limit counts for some values that may still be in the lake."""
         yield from (*self.awaited.values(), *self.superseded.values(), *(each.since for each in self.removals))
+        if self.postponement:
+            yield self.postponement.since
 
 
 class Overdue(BaseModel, frozen=True):
@@ -69,6 +80,7 @@ class Sweeps(BaseModel, frozen=True):
         round: The round up to which the sweeps have looked for batches in folders that no call has seen.
         by_table: The tables that need watching, by their names in lower case.
         overdue: The tables whose erasure is overdue, or cannot be in time.
+        knows_erased_keys: Whether the release that has last run the sync can read them. An earlier one drops this field.
     """
 
     due_at: datetime
@@ -77,10 +89,12 @@ class Sweeps(BaseModel, frozen=True):
     round: int = 0
     by_table: dict[str, SweptTable] = {}
     overdue: dict[str, Overdue] = {}
+    knows_erased_keys: bool = False
 
     def is_waiting(self, now: datetime) -> bool:
         """Return whether there is nothing to sweep or check before the next sweep, unless the limit has changed."""
         is_watched = bool(self.overdue) or any(each.is_unread for table in self.by_table.values() for each in table.removals)
         limit = timedelta(seconds=self.limit_s) if self.limit_s else timedelta.max
         is_late = any(now - each > limit for table in self.by_table.values() for each in table.starts())
-        return self.at is not None and self.at <= now < self.due_at and not (is_watched or is_late)
+        is_early = self.at is not None and self.at <= now < self.due_at
+        return is_early and self.knows_erased_keys and not (is_watched or is_late)

@@ -366,6 +366,15 @@ def expired_files(table_dir: Path) -> set[str] | None:
     return None
 
 
+def write_checkpoint(table_dir: Path) -> bool:
+    """Write a checkpoint of a table's latest version unless there is one, and return whether that succeeded."""
+    with attempt("checkpoint", table_dir), open_plain(table_dir) as table:
+        _require_writable(table, table_dir)
+        _checkpoint(table_dir, table)
+        return True
+    return False
+
+
 def set_properties(table_dir: Path, properties: Mapping[str, str]) -> bool:
     """Set table properties, and return whether that succeeded."""
     with attempt("set the properties of", table_dir), _open_for_write(table_dir) as table:

@@ -10,7 +10,7 @@ from datetime import timedelta
 from pyspark.errors import PySparkException
 
 from pfspark.errors import LakeError, UsageError
-from pfspark.model.schemas import ADDED_COLUMNS, IMAP_MAPPING, OPTIONAL_TABLES, STATE_TABLES, STORED_TABLES, TABLES
+from pfspark.model.schemas import ADDED_COLUMNS, KEY_TABLES, OPTIONAL_TABLES, STATE_TABLES, STORED_TABLES, TABLES
 from pfspark.model.table import Table
 from pfspark.spark.runtime.quiet_logging import suppress_error_logs
 from pfspark.storage import locations
@@ -49,7 +49,7 @@ def set_history(tables: Backend, history: timedelta) -> None:
     """Change how long the tables of a lake retain past rounds. The next maintenance deletes what is older.
 
     The caller must hold the writer role. The ledger, from which the lake's history is read, changes last, so a repeated call
-    completes an interrupted one. Two kinds of table are skipped: `imap_mapping`, which always has the shortest history, and a
+    completes an interrupted one. Two kinds of table are skipped: the `KEY_TABLES`, which always have the shortest history, and a
     backup's table that retains all versions. That one gets the new value when `reset_retention` is called.
 
     Raises:
@@ -60,24 +60,24 @@ def set_history(tables: Backend, history: timedelta) -> None:
     wanted = _retention_for(history)
     # Older formats have no state tables.
     names = [name for name in TABLES if name != LEDGER and (name not in STATE_TABLES or tables.log.exists(name))]
-    optional = [name for name in optional_tables(tables) if name != IMAP_MAPPING]
+    optional = [name for name in optional_tables(tables) if name not in KEY_TABLES]
     for name in (*names, *optional, LEDGER):
         current = tables.log.properties(name).items()
         if not (wanted.items() <= current or (name in USER_TABLES and UNLIMITED.items() <= current)):
             tables.settings.update(name, wanted)
 
 
-def shorten_mapping_history(tables: Backend) -> None:
-    """Give an `imap_mapping` of an earlier release the `MIN_HISTORY` with which that table is created.
+def shorten_history(tables: Backend, name: str) -> None:
+    """Give one of the `KEY_TABLES` of an earlier release the `MIN_HISTORY` with which these tables are created.
 
-    Queries of past rounds select its rows by time, so none reads an old version. It also gets six commits for each saved file,
-    and the time of a delta-rs commit grows with the number of files in the log.
+    No query reads an old version of them. An erased key stays in their files for one history, and in their logs for another.
+    `imap_mapping` also gets six commits for each saved file, and a delta-rs commit gets slower with each file in the log.
 
     Raises:
         LakeError: If the table cannot be altered.
     """
-    if not (wanted := _retention_for(MIN_HISTORY)).items() <= tables.log.properties(IMAP_MAPPING).items():
-        tables.settings.update(IMAP_MAPPING, wanted)
+    if not (wanted := _retention_for(MIN_HISTORY)).items() <= tables.log.properties(name).items():
+        tables.settings.update(name, wanted)
 
 
 def validate_history(history: timedelta) -> None:
@@ -117,6 +117,12 @@ def retained_history(tables: Backend) -> timedelta:
     return max((timedelta.max if each is None else each for each in intervals), default=DELTA_LOG_RETENTION)
 
 
+def file_retention(tables: Backend, name: str) -> timedelta:
+    """Return how long a table keeps the files that it has replaced. A setting that cannot be parsed counts as unlimited."""
+    interval = log_files.parse_interval(tables.log.properties(name).get("delta.deletedFileRetentionDuration", "1 week"))
+    return timedelta.max if interval is None else interval
+
+
 def retention(tables: Backend) -> dict[str, str]:
     """Return the `RETENTION` properties of a lake's ledger."""
     return {key: value for key, value in tables.log.properties(LEDGER).items() if key in RETENTION}
@@ -139,7 +145,7 @@ def _create(tables: Backend, name: str, properties: Mapping[str, str]) -> bool:
     settings = {
         "delta.checkpointInterval": str(delta_log.CHECKPOINT_INTERVAL),
         **properties,
-        **(_retention_for(MIN_HISTORY) if name == IMAP_MAPPING else {}),  # see `shorten_mapping_history`
+        **(_retention_for(MIN_HISTORY) if name in KEY_TABLES else {}),  # see `shorten_history`
         "delta.enableChangeDataFeed": str(name == "edits").lower(),
         **tables.settings.required(name),
     }

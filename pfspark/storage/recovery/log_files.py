@@ -9,12 +9,13 @@ import re
 import time
 from collections.abc import Iterable
 from datetime import UTC, datetime, timedelta
-from itertools import takewhile
+from itertools import islice, takewhile
 from pathlib import Path
 from urllib.parse import quote
 
 from pfspark.config import presence
 from pfspark.storage.delta.delta_log import LAST_CHECKPOINT, LOG, SYNCED, Log, commit_name, is_complete_parquet, list_names
+from pfspark.storage.delta.fallback import attempt
 from pfspark.storage.recovery import durability
 from pfspark.storage.sidecars.sidecar_files import DAMAGED
 
@@ -108,6 +109,20 @@ def expired_data_files(table: Path, retention: str) -> set[str]:
     if not (remaining := {name for each in expired for name in each.removed if presence.exists(table / name)}):
         return set()
     return {Path(each).name for each in remaining - log.data_files(log.latest).keys()}  # a repair can restore a file
+
+
+def oldest_removal(table: Path) -> float | None:
+    """Return the Unix time of the first removal of a data file that a commit or a checkpoint still records, or None."""
+    import pyarrow.parquet as pq
+
+    log = Log(table)
+    commits = filter(None, map(log.commit, sorted(log.commits)))
+    times = [each.info.get("timestamp", 0) for each in islice((each for each in commits if each.removed), 1)]
+    for part in log.checkpoints.get(min(log.checkpoints, default=0), ()):  # delta-rs keeps the statistics of removed files there
+        with attempt("read the checkpoint", part), pq.ParquetFile(part, pre_buffer=False) as file:
+            removed = file.read(["remove.deletionTimestamp"], use_threads=False)
+            times += (each["deletionTimestamp"] or 0 for column in removed.columns for each in column.drop_null().to_pylist())
+    return min(times) / 1000 if times else None
 
 
 def remove_staging_files(table: Path) -> None:

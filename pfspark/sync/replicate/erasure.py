@@ -8,6 +8,8 @@ With a call and a `maintain` per day at each site, a superseded value goes throu
 4. After `BATCH_RETENTION`, `maintain` deletes the former body from `content`.
 5. After the lake's history, `maintain` deletes the file that has it.
 
+The key of a deleted row goes the same way, and each site's own sweep also erases it from that site's records.
+
 The last two stages count only with the `Evidence` that `maintain` has left.
 """
 
@@ -139,10 +141,15 @@ def with_folders(
     """
     # For each folder of the last sweep, the earliest time at which its values can have been superseded.
     own = folder if folder and last.folder and is_pending(last.folder) else last.folder
-    earlier = {**({own: min([last.at, *last.awaited.values()])} if own else {}), **last.superseded}
+    earlier = {**({own: earliest(last)} if own else {}), **last.superseded}
     if gone := [since for each, since in earlier.items() if each not in (folder, *superseded)]:
         table = with_removal(store, table, min(gone), table.at)
     return table.model_copy(update={"folder": folder, "superseded": {each: earlier.get(each, last.at) for each in superseded}})
+
+
+def earliest(table: SweptTable) -> datetime:
+    """Return the earliest time at which any value that a table's folder had after its last sweep can have been superseded."""
+    return min([table.at, *table.awaited.values(), *([table.postponement.since] if table.postponement else [])])
 
 
 def is_pending(folder: str) -> bool:
@@ -159,7 +166,9 @@ def without_future_dates(table: SweptTable, limit: timedelta | None, now: dateti
     def known(time: datetime, otherwise: datetime) -> datetime:
         return time if time <= now + MAX_AHEAD else otherwise
 
+    postponed = table.postponement
     changes = {
+        "postponement": postponed and postponed.model_copy(update={"since": known(postponed.since, MIN_TIME)}),
         "at": known(table.at, now - interval(limit) - DAY),  # even a wrong clock has kept to the schedule
         "awaited": {each: known(since, MIN_TIME) for each, since in table.awaited.items()},
         "superseded": {each: known(since, MIN_TIME) for each, since in table.superseded.items()},
@@ -204,6 +213,9 @@ def delay_problem(
         cause = f"{overdue}, among those that a site has sent before it knew that another had a table of this name"
         delete = commands.of_lake("folder", "delete", folders[0], "--store", store.name, "--org", store.org)
         return f"{cause}. Replicate the table at all sites. If that site or its table is gone, and its rows may go too, {delete}"
+    if (postponed := table.postponement) and now - postponed.since > limit:
+        cause = f"the keys of {overdue}, because {' and '.join(postponed.sites)} runs an older release, which needs them"
+        return f"{cause}. Upgrade pfspark there, and make one call. Then {commands.repeat()}"
     if not (late := [each for each in table.removals if now - each.since > limit]):
         return None
     if hosts := store.runner.unread_by(store.org, late[0].round) if late[0].is_unread else []:
@@ -225,7 +237,7 @@ def _missing_evidence(evidence: Evidence, commands: Commands) -> str:
         cause = ", because VACUUM has not deleted some of its expired files"
         return f"{cause}. Allow it to delete files there. To try again, and to see which are left, {maintain}"
     if evidence.is_refused:
-        cause = ", because its catalog refuses VACUUM or REORG of the table content"
+        cause = ", because its catalog refuses VACUUM or REORG of a table of the lake"
         remedy = "Let the catalog run VACUUM every day. If that table has deletion vectors, turn them off and let it run REORG"
         return f"{cause}. {remedy}. Every day, {maintain}"
     return f". They leave its files once it has been maintained for as long as it keeps its history. Every day, {maintain}"

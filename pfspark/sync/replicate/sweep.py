@@ -21,6 +21,7 @@ from pfspark.spark.execution.evaluator import Evaluator
 from pfspark.storage.delta import table_creation
 from pfspark.sync.control.exclusion import Renew
 from pfspark.sync.control.health import storable
+from pfspark.sync.control.other_sites import syncs_of_others
 from pfspark.sync.replicate import abandoned_tables, erasure, former_folders
 from pfspark.sync.replicate.folder_sweep import Copy, FolderSweep, sweep_folder
 from pfspark.sync.replicate.member import GROUP
@@ -28,7 +29,7 @@ from pfspark.sync.store import AnyStore, Store
 from pfspark.sync.table.change_sets import generations
 from pfspark.sync.table.change_sets.listing import Folder, Listing, Position, creator_of, read_contents
 from pfspark.sync.table.remedies import Commands, as_problem, completing_errors
-from pfspark.sync.table.state.records import pairs_needing_batches, read_all_records
+from pfspark.sync.table.state.records import read_all_records, stored_pairs
 from pfspark.sync.table.table_sync import reporting_failures
 
 logger = logging.getLogger(__name__)
@@ -117,7 +118,7 @@ class Sweeper:
             folders, round = sorted(self.sync.read().items()), self.site.runner.last_snapshot().row.round
             unseen = former_folders.removals(self.site, self._unseen_folders(last), last, now) if limit else []
         tables = dict(self._without_folders(last, {name for name, _ in folders}, now)) if limit else {}
-        forgotten = self._forgotten_copies() if limit else []
+        forgotten, others = self._forgotten_copies() if limit else [], cache(partial(syncs_of_others, self.site))
         for group in (dict(folders[first : first + GROUP]) for first in range(0, len(folders), GROUP)):
             copies = self._copies([each.folder for each in group.values()])
             positions = [_position(each.folder, copies[each.folder.id]) for each in group.values()]
@@ -128,8 +129,9 @@ class Sweeper:
                 try:
                     with completing_errors(shown, commands), reporting_failures(subject):
                         listing = contents.listing(folder)
-                        of_folder = [*copies[folder.id], *(each for each in forgotten if _needs_folder(each, listing))]
-                        swept, is_changed = sweep_folder(FolderSweep(store, listing, of_folder, limit, earlier, now, self.renew))
+                        of_folder = [*copies[folder.id], *(each for each in forgotten if _is_of_folder(each, listing))]
+                        sweep = FolderSweep(store, listing, of_folder, limit, earlier, now, self.renew, others)
+                        swept, is_changed = sweep_folder(sweep)
                     if swept and limit:
                         may_be_abandoned = is_left_out and any(each.manifest.versions for each in listing.all_sets)
                         swept = erasure.with_folders(store, swept, earlier, folder.id, superseded)
@@ -173,9 +175,9 @@ class Sweeper:
         return copies
 
     def _forgotten_copies(self) -> list[Copy]:
-        """Return the records that `syncs forget` has left behind, and that keep batches in the lake."""
+        """Return the records that `syncs forget` has left behind, which may keep batches or deleted keys in the lake."""
         tables = self.site.tables
-        pairs = pairs_needing_batches(tables, self._evaluator())
+        pairs = stored_pairs(tables, self._evaluator())
         pairs -= {each.table.pair for each in sync_health.read(tables.recent_snapshot()) if each.table} if pairs else set()
         return [Copy(each, None) for each in read_all_records(tables, self._evaluator(), [*pairs]).values()] if pairs else []
 
@@ -240,7 +242,7 @@ def _as_known(last: Sweeps, folders: Mapping[str, SweptFolder], limit: timedelta
         table = tables.get(name) or _unswept(last, limit, now)
         superseded = dict.fromkeys(each.superseded, table.at) | table.superseded
         tables[name] = table.model_copy(update={"folder": table.folder or each.folder.id, "superseded": superseded})
-    return last.model_copy(update={"by_table": tables})
+    return last.model_copy(update={"by_table": tables, "knows_erased_keys": True})
 
 
 def _has_lost_folder(last: Sweeps, folders: Mapping[str, SweptFolder]) -> bool:
@@ -258,11 +260,12 @@ def _position(folder: Folder, copies: Sequence[Copy]) -> Position:
     return next((state.folder.position_in(folder) for each in copies for state in each.records.states[:1]), Position(folder))
 
 
-def _needs_folder(copy: Copy, listing: Listing) -> bool:
-    """Return whether a forgotten copy's records belong to the listing's store, and have their base in the listed folder."""
+def _is_of_folder(copy: Copy, listing: Listing) -> bool:
+    """Return whether a forgotten copy's records belong to the listing's store, and to its folder or have their base there."""
     writers = {*(each.manifest.writer for each in listing.all_sets), *(listing.generation.seen if listing.generation else ())}
     stores = [generations.store_of(each.folder.writer) for each in copy.records.states[:1]]
-    return listing.folder.store in stores and copy.records.need_any_of(writers)
+    folders = [each.folder.id for each in copy.records.states[:1]]
+    return listing.folder.store in stores and (listing.folder.id in folders or copy.records.need_any_of(writers))
 
 
 def _next_sweep(tables: Collection[SweptTable], limit: timedelta | None, now: datetime) -> datetime:

@@ -47,6 +47,8 @@ In the folder:
 - *Compaction* merges small change sets, and *prunes* them: it rewrites their batches without the superseded versions. The
   *keeper* of a change set is the store that is responsible for pruning it.
 - A *sweep* prunes the folders of a sync on a schedule. *Erasure* is the removal of superseded values from the lakes' files.
+- A *deletion mark* is the version that deletes a row. A sweep replaces its key, and that of its record, with a digest: the
+  *erased key*. Whoever has the *plain* key can match the two, and so *restores* it.
 - A *fork* is two histories of one writer, whose lake was restored. One of them is then *withdrawn*.
 - A *first copy* is a table's initial load, which is sent as one change set.
 - A *generation* is the change sets since a reseed. Its *founder* is the writer that has started it. It *extends*

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import sys
+from datetime import timedelta
 from pathlib import Path
 
 import pyarrow.compute as pc
@@ -12,7 +13,7 @@ from pfspark.config import presence
 from pfspark.spark.data import limits
 from pfspark.storage.backends.local.location import DirectoryLocation
 from pfspark.storage.backends.spark.commits import Commits
-from pfspark.storage.backends.spark.compactor import SparkCompactor
+from pfspark.storage.backends.spark.compactor import SparkCompactor, age_of
 from pfspark.storage.backends.spark.log import SparkLog
 from pfspark.storage.backends.spark.reader import DriverReader
 from pfspark.storage.backends.spark.settings import TableSettings
@@ -57,6 +58,20 @@ class LocalCompactor(SparkCompactor):
         retention = self._log.properties(name).get("delta.deletedFileRetentionDuration", "1 week")
         logged = log_files.expired_data_files(self._directory.path / name, retention)
         return logged | (super()._expired_files(name) if listed is None else listed)
+
+    def oldest_deletion(self, name: str) -> timedelta | None:
+        """Return the age of the oldest removal of a file whose statistics a table's log may still have, or None without any."""
+        seconds = log_files.oldest_removal(self._directory.path / name)
+        return None if seconds is None else age_of(seconds)
+
+    def let_log_expire(self, name: str, retention: timedelta) -> None:
+        """Write a checkpoint if a table's log has any removal. After the `retention`, the log before it is deleted."""
+        if self.oldest_deletion(name) is None:
+            return
+        with self._commits.lock(name), self._commits.durable(name):
+            is_written = (table_dir := self._directory.delta_rs_path(name)) and delta_rs.write_checkpoint(table_dir)
+        if not is_written:
+            super().let_log_expire(name, retention)
 
     def compact_by_file_count(self) -> None:
         """Compact the ledger, round tables and bodies once the ledger has many files.

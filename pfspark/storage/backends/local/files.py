@@ -9,7 +9,7 @@ from pathlib import Path
 
 from pfspark.config import file_modes, presence
 from pfspark.errors import LakeError
-from pfspark.model.schemas import TABLES
+from pfspark.model.schemas import KEY_TABLES, TABLES
 from pfspark.storage import disk_space
 from pfspark.storage.backends.spark.files import Files, Occupancy
 from pfspark.storage.backends.spark.location import Location
@@ -102,10 +102,11 @@ class LocalFiles(Files):
         for file in self._path.glob(f"{sidecar_files.BASE}*"):
             file.unlink(missing_ok=True)
 
-    def set_aside_bodies(self) -> str | None:
-        """Return the directory to which a repair has moved files of `content`, if it has any."""
-        directory = self._path / "content" / sidecar_files.DAMAGED
-        return str(directory) if any(directory.glob("*")) else None
+    def set_aside_values(self) -> str | None:
+        """Return a directory to which a repair has moved files of `content` or of the `KEY_TABLES`, if there is one."""
+        with_keys = (each for name in KEY_TABLES for each in sorted((self._path / sidecar_files.DAMAGED).glob(f"*-{name}")))
+        directories = self._path / "content" / sidecar_files.DAMAGED, *with_keys
+        return next((str(each) for each in directories if any(each.glob("*"))), None)
 
     def is_unused_backup(self, last: LedgerRow) -> bool:
         """Return whether a lake with this last ledger row is a backup in which no round has run."""

@@ -18,7 +18,7 @@ from pfspark.storage.backends.spark.commits import Commits
 from pfspark.storage.backends.spark.location import Location
 from pfspark.storage.backends.spark.settings import TableSettings
 from pfspark.storage.backends.spark.writer import SparkWriter
-from pfspark.storage.delta import delta_rs
+from pfspark.storage.delta import delta_log, delta_rs
 from pfspark.storage.failures import SPARK_ERRORS, is_blocked_by_catalog, read_error
 from pfspark.storage.rounds.ledger import LEDGER
 
@@ -30,6 +30,13 @@ OPTIMIZED_FILE_SIZE = 64 << 20
 """The largest file that Spark's compaction writes. The deletion of one body rewrites its whole file."""
 MAX_LISTED_FILES = 1_000
 """The most files that `VACUUM ... DRY RUN` returns."""
+LOG_GRACE = timedelta(days=2)
+"""How long the regular checkpoints get to clean an expired log. Delta rounds the retention up to the start of a day."""
+
+
+def age_of(seconds: float) -> timedelta:
+    """Return the time since a Unix time of a Delta log."""
+    return timedelta(seconds=max(0, time.time() - seconds))
 
 
 class LoggedVacuum(NamedTuple):
@@ -85,20 +92,34 @@ class SparkCompactor:
 
     def last_vacuum(self, name: str) -> LoggedVacuum | None:
         """Return the last `VACUUM` of a table that has ended, whoever has run it, or None if the history shows none."""
-        commits = self._last_logged(name, F.col("operation").isin("VACUUM START", "VACUUM END"), 3)
+        commits = self._logged(name, F.col("operation").isin("VACUUM START", "VACUUM END"), F.desc("version"), 3)
         for end, start in pairwise(commits):
             if (start["operation"], end["operation"]) == ("VACUUM START", "VACUUM END"):
                 listed, deleted = (start["metrics"] or {}).get("numFilesToDelete"), (end["metrics"] or {}).get("numDeletedFiles")
-                age = timedelta(seconds=max(0, time.time() - start["seconds"]))
+                age = age_of(start["seconds"])
                 return None if listed is None or deleted is None else LoggedVacuum(age, max(0, int(listed) - int(deleted)))
         return None
 
-    def _last_logged(self, name: str, condition: Column, count: int) -> list[Any]:
-        """Return the `operation`, the `metrics` and the Unix time in `seconds` of some last commits, newest first."""
+    def oldest_deletion(self, name: str) -> timedelta | None:
+        """Return the age of the oldest deletion of rows whose statistics a table's log may still have, or None if it has none."""
+        commits = self._logged(name, F.col("operation").isin("DELETE", "MERGE"), F.asc("version"), 1)
+        return age_of(commits[0]["seconds"]) if commits else None
+
+    def let_log_expire(self, name: str, retention: timedelta) -> None:
+        """Write a checkpoint if deletions stay in a table's log beyond its `retention`. Delta cleans a log only then.
+
+        No statement writes one, but a commit does if the table asks for one after each. Other writers then repeat their commits.
+        """
+        if (age := self.oldest_deletion(name)) is not None and age - LOG_GRACE > retention:
+            for interval in 1, delta_log.CHECKPOINT_INTERVAL:
+                self._settings.update(name, {"delta.checkpointInterval": str(interval)})
+
+    def _logged(self, name: str, condition: Column, order: Column, count: int) -> list[Any]:
+        """Return the `operation`, the `metrics` and the Unix time in `seconds` of the first matching commits in some order."""
         columns = "operation", "operationMetrics AS metrics", "unix_seconds(timestamp) AS seconds"
         try:
             history = self._location.spark.sql(f"DESCRIBE HISTORY {self._location.name(name)}").where(condition)
-            return history.orderBy(F.desc("version")).limit(count).selectExpr(*columns).collect()
+            return history.orderBy(order).limit(count).selectExpr(*columns).collect()
         except SPARK_ERRORS as error:
             raise read_error(self._location.where, name, error) from error
 

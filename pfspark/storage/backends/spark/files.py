@@ -61,8 +61,8 @@ class Files:
     def remove_old_snapshots(self) -> None:
         """Remove the state snapshots of format 3. A table of the same name with other columns is left alone."""
 
-    def set_aside_bodies(self) -> str | None:
-        """Return the directory to which a repair has moved files of `content`, if it has any. No VACUUM deletes them."""
+    def set_aside_values(self) -> str | None:
+        """Return a directory to which a repair has moved files with bodies or keys, if there is one. No VACUUM deletes them."""
         return None
 
     def is_unused_backup(self, last: LedgerRow) -> bool:

@@ -90,7 +90,7 @@ def compare_versions(table: TableView, records: Records, intended: State, writte
     read = intended.table.commit.version if intended.table.commit else None
     if concurrent_edits(table, intended, written) and (read is None or not reads_earlier):
         return Relation.empty(struct(ROWS))  # nothing tells these edits from altered rows, and an edit must not be lost
-    stored = read_records(records.tables, records.evaluator, records.pair).of_state(intended)
+    stored = read_records(records.tables, records.evaluator, records.pair).of_state(intended, rows=rows_at(written))
     current, is_compared = row_decisions.current_records(stored.node), reads_earlier and read is not None
     as_read, before = (rows_at(version if is_compared else None) for version in (read, written - 1))
     after = rows_at(written)

@@ -93,7 +93,7 @@ def _prune(store: Store, listing: Listing, state: State) -> bool:
     """Prune this store's change sets if the folder `is_mostly_superseded`. Return whether any were rewritten."""
     if not is_mostly_superseded(listing, state):
         return False
-    found = pruning.survey(listing, [each for each in listing.complete if not each.follows(state.folder.cursors)])
+    found = pruning.survey(listing, [each for each in listing.complete if not each.follows(state.folder.cursors)], {})
     # A span is one change set, or several overlapping ones of a writer, which can only be rewritten together.
     pruning.prune(store, found, spans := [each for each in found.spans if each.is_kept_by(store.name)])
     return bool(spans)
@@ -136,13 +136,13 @@ def _merge(store: Store, listing: Listing, manifests: Sequence[Manifest], record
     # Leave an incomplete change set that starts earlier, because it has other rows. It may be a rewrite that is still arriving.
     replaced = [each for each in manifests if each.previous >= min(one.previous for one in complete)]
     schema = listing.schema(complete)
-    reader = open_batches(listing, complete, schema)
+    reader = open_batches(listing, complete, schema, keys_from=complete)  # the result must not have a key in both forms
     versions = materialized(evaluator, reader.versions().node, reader.count)
     is_filtered = is_bulk(state.tally.keys) and not versions.is_empty  # a filter costs a query, which few records do not repay
     keys = key_filter(evaluator, schema, state.table.key, versions) if is_filtered else ALL_KEYS
     # Read the latest record of each of these keys. Keys without a stored record have only their first version, which
     # supersedes none.
-    relevant = records.current(keys.of_records(records.stored_in(state)), versions)
+    relevant = records.current(state, keys.of_records(records.stored_in(state)), versions)
     survivors = evaluator.run(row_versions.survivors(versions.node, records=relevant.node))
     manifest = rewriting.rewritten_manifest(listing, replaced, survivors.estimated_rows, state.folder.cursors)
     kept = reader.with_values().join(for_join(evaluator.spark, survivors), [*row_versions.IDENTITY], "left_semi")

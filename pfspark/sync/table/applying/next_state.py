@@ -39,6 +39,8 @@ def next_state(plan: Plan, decisions: Decisions, held: Held, notices: Sequence[N
     if plan.alteration:
         state = state.about_to_alter(plan.alteration.inherited, plan.alteration.changes)
     state = state.continuing(decisions.inputs.state, totals.updated_records)
+    if plan.receives_erased_keys:
+        state = state.with_erased_keys()
     # `shared` is the one version that all rows of a large first copy have. That copy, received or sent, becomes the base.
     if decisions.shared is None:
         return state

@@ -50,8 +50,8 @@ def send(plan: Plan, decisions: Decisions, held: Held, state: State, log: PassLo
     if former_layout and table.name.columns is not None:  # it may describe columns that have just left the list
         former_layout = layouts.restricted(former_layout, table.schema, table.detail.local_columns)
     overwrite = _overwrite(plan, decisions.totals.sent)
-    # Bounds stay in the lake for good. Those of a table without a key are values of its rows, which must be erasable.
-    has_bounds, removed = bool(plan.columns.key) or observed.listing.folder.erase_within is False, decisions.inputs.removed
+    # Bounds stay in the lake for good. They are keys or other values of rows, which must be erasable.
+    has_bounds, removed = observed.listing.folder.erase_within is False, decisions.inputs.removed
     has_updates = decisions.totals.sent_deletions > 0 and may_have_updated(observed, has_new_rows=decisions.totals.sent_rows > 0)
     manifest = Manifest(
         format=format_for(plan.columns.key, generation, table.name.listed, overwrite),
@@ -78,7 +78,7 @@ def send(plan: Plan, decisions: Decisions, held: Held, state: State, log: PassLo
         has_all_edits=state.has_sent_all_edits,
         chain=writer.chain,
         listed=table.name.listed,
-    )
+    ).with_marks_erased(writer.number if plan.columns.key and decisions.totals.sent_erased_keys else None)
     # A hint for the submission: few versions are sent, and their rows are either already read or come from a small table.
     is_few = manifest.versions <= FEW_ROWS and (decisions.inputs.packed is not None or not is_bulk(table.estimated_rows))
     log.reports.progress(0, manifest.versions)

@@ -42,7 +42,7 @@ def layout_for_copy(plan: Plan, source: Layout) -> tuple[Layout, list[str]]:
     generated = (each for each in constraints.of_layout(layout) if each.removal is None)  # CHECKs have a `removal`
     if not (candidates := [*generated, *constraints.of_lengths(layout, plan.columns.schema)]):
         return layout, omitted
-    reader = open_batches(plan.observed.listing, plan.incoming, plan.columns.schema)
+    reader = open_batches(plan.observed.listing, plan.incoming, plan.columns.schema, keys_from=())
     versions = Relation(lambda _spark: reader.with_values().where("hash IS NOT NULL"), estimated_rows=reader.count)
     unfit = _unfit_parts(plan, candidates, layout, plan.observed.lookup.evaluator.sized_dataframe(versions))
     return layout.without([each.constraint.part for each in unfit]), [*omitted, *map(describe_unfit, unfit)]

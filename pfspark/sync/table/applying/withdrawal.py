@@ -131,7 +131,7 @@ def _under_new_writer(listing: Listing, fork: Fork, branch: Sequence[Manifest], 
     # A version supersedes the earlier ones of its own writer implicitly. Under a new writer, it must list them as predecessors.
     before_fork = F.struct(F.lit(fork.writer).alias("origin"), F.lit(fork.number).cast("bigint").alias("cn"))
     rows = rows.withColumn("predecessors", F.array_append(or_empty(F.col("predecessors")), before_fork))
-    return [batches.posts(rows, manifest)]
+    return [batches.posts(rows, manifest.with_marks_erased(*(each.erased_up_to for each in sets)))]
 
 
 def _closing_manifest(kept: Sequence[Manifest], number: int, withdrawn: set[tuple[int, int]]) -> Manifest:

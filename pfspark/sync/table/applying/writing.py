@@ -15,7 +15,7 @@ from pfspark.sync.control.options import Reports
 from pfspark.sync.store import Store
 from pfspark.sync.table.applying.advice import advise_column_mapping, advise_omission
 from pfspark.sync.table.applying.confirmation import confirm
-from pfspark.sync.table.change_sets.batches import BatchReader, Digest, checksum_of, digests_of
+from pfspark.sync.table.change_sets.batches import BatchReader, Digest, checksum_of, open_batches
 from pfspark.sync.table.change_sets.listing import Position, list_change_sets, open_folder
 from pfspark.sync.table.comparing.decisions import Decisions
 from pfspark.sync.table.comparing.replacement import Replacement
@@ -285,9 +285,9 @@ def _batches_of_first_copy(store: Store, reader: BatchReader, state: State) -> d
     TableChangedError if another site has replaced the replicated rows in between.
     """
     if reader.first_copy:
-        return digests_of(reader.listing, reader.batches)
+        return reader.digests()
     lookup = store.current()
     listing = list_change_sets(lookup, Position(open_folder(lookup, store.org, store.name, store.root, store.root_path)))
     if not (sent := [each for each in listing.complete if state.needs_only([each])]):  # a reseed has come between
         raise TableChangedError
-    return digests_of(listing, listing.batches_of(sent[:1]))
+    return open_batches(listing, sent[:1], reader.schema).digests()

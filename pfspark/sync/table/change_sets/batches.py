@@ -19,7 +19,7 @@ from pyspark.sql.types import StructType
 from pfspark.content.body_transfer import FETCHED_BYTES, SIZED_LOCATIONS, added_between, content_of
 from pfspark.errors import LakeError
 from pfspark.model.constants import BATCH_NAME_PREFIX, ROW_BATCH, Action
-from pfspark.rules import change_sets, row_versions
+from pfspark.rules import change_sets, erased_keys, row_versions
 from pfspark.rules.dataframe_ops import union_all
 from pfspark.spark.data.conversion import struct
 from pfspark.spark.data.relation import Relation
@@ -32,7 +32,7 @@ from pfspark.sync.table.change_sets.listing import Listing
 from pfspark.sync.table.change_sets.manifests import Manifest
 from pfspark.sync.table.remedies import AUDIT
 from pfspark.sync.table.rows import columns, encoding
-from pfspark.sync.table.rows.bounds import BoundedColumn, Bounds, bounded_columns
+from pfspark.sync.table.rows.bounds import BoundedColumn, Bounds, bounded_columns, bounds_of
 from pfspark.sync.table.rows.checksums import Checksum
 from pfspark.sync.table.rows.row_identity import RowIdentity
 from pfspark.sync.table.rows.sizing import for_join, lazy, listed, materialized
@@ -44,6 +44,7 @@ MAX_NAMED_BODIES = 200
 LOCATED_VERSIONS = f"{row_versions.VERSIONS}, batch string"
 _BODIES = "hash string, body binary"
 _SIZES = "hash string, versions bigint, decoded_size bigint"
+_NO_KNOWN_KEYS = Relation.empty(struct(erased_keys.KNOWN))
 _MISSING = f"Some of its replicated rows are missing from the lake. {AUDIT}"
 
 
@@ -69,6 +70,7 @@ class BatchReader:
         schema: The portable schema in which values are returned. It includes the columns of all these change sets.
         batches: Their `change_sets.BATCHES`.
         bodies: The `hash` and `body` of each of these, unread.
+        known_keys: The erased keys that are returned in their plain form, as materialized `erased_keys.KNOWN`.
     """
 
     listing: Listing
@@ -76,6 +78,7 @@ class BatchReader:
     schema: StructType
     batches: Relation
     bodies: Relation
+    known_keys: Relation = _NO_KNOWN_KEYS
 
     @property
     def count(self) -> int:
@@ -99,6 +102,25 @@ class BatchReader:
         """Return the number of versions and the decoded size of each batch that states both."""
         rows = self.listing.lookup.evaluator.records(self.batches.select(struct(_SIZES)), ["hash"])
         return [(row["versions"], row["decoded_size"]) for row in rows if row["versions"] and row["decoded_size"]]
+
+    def digests(self) -> dict[str, Digest]:
+        """Return the summary of each batch of the `first_copy`, by the hash of its body.
+
+        The bounds of keys are computed from the bodies if the folder lacks them, as it does unless erasure is turned off.
+        """
+        assert self.first_copy is not None
+        digests, evaluator = digests_of(self.listing, self.batches), self.listing.lookup.evaluator
+        schema, key = self.first_copy.table_schema, self.first_copy.key
+        if not (bounded := bounded_columns(schema, key) if key else []) or all(each.bounds for each in digests.values()):
+            return digests
+        bodies, positions = self.bodies.frame(evaluator.spark), [each.position for each in bounded]
+        ends = (F.array(*(F.expr(each.as_text(f"{end}({each.value_name})")) for each in bounded)) for end in ("min", "max"))
+        ranges = encoding.decode(bodies, schema, positions, stores_keys=False, fields=["batch"]).groupBy("batch").agg(*ends)
+        rows = lazy(ranges.toDF("batch", "lows", "highs"), "batch string, lows array<string>, highs array<string>", self.count)
+        return {
+            row["batch"]: digests[row["batch"]].model_copy(update={"bounds": bounds_of(bounded, row["lows"], row["highs"])})
+            for row in listed(evaluator, rows, "batch")
+        }
 
     def versions(self, *, with_batch: bool = False) -> Relation:
         """Return the versions without their values, lazily. They may repeat. Of the values, only the key columns are decoded.
@@ -152,9 +174,19 @@ class BatchReader:
             decoded = only.shared.add_to(decoded, only.writer).withColumn("lacks", F.array().cast("array<string>"))
         else:
             bodies, fields = self._with_origin(bodies, manifests), [*encoding.FIELDS, *extra]
-            decoded = encoding.decode(bodies, stored, positions, stores_keys=not identity.key_fields, fields=fields)
-        versions = f"{identity.key} AS key", *row_versions.FIELDS, "predecessors", *extra
+            decoded = encoding.decode(bodies, stored, positions, stores_keys=any(map(_stores_keys, manifests)), fields=fields)
+        if has_erased_keys := any(each.erased_up_to is not None for each in manifests):
+            decoded = self._with_known_keys(decoded.withColumn("key", F.coalesce("key", F.expr(identity.key))), identity)
+        versions = "key" if has_erased_keys else f"{identity.key} AS key", *row_versions.FIELDS, "predecessors", *extra
         return decoded.selectExpr(*versions, *(in_columns(stored, self.schema) if has_values else ()))
+
+    def _with_known_keys(self, versions: DataFrame, identity: RowIdentity) -> DataFrame:
+        """Give the deletion marks whose erased key is among the `known_keys` that key again, also in their key columns."""
+        if self.known_keys.is_empty:
+            return versions
+        names, known = columns.value_names(identity.schema), for_join(self.listing.lookup.evaluator.spark, self.known_keys)
+        values = {names[index]: F.coalesce(names[index], F.expr(each)) for index, each in identity.decoded_key().items()}
+        return erased_keys.restored(versions, known=known).withColumns(values)
 
     def _with_origin(self, bodies: DataFrame, manifests: Sequence[Manifest]) -> DataFrame:
         """Return the bodies that belong to these `manifests`, each with the writer of its change set in a column `origin`."""
@@ -166,12 +198,21 @@ class BatchReader:
         return bodies.join(F.broadcast(wanted), "hash")
 
 
+def _stores_keys(manifest: Manifest) -> bool:
+    """Return whether the bodies of a change set may have the column `key`."""
+    return not manifest.key or manifest.erased_up_to is not None
+
+
 def open_batches(
-    listing: Listing, manifests: Collection[Manifest], schema: StructType, *, only: Collection[str] | None = None
-) -> BatchReader:
+    listing: Listing, manifests: Collection[Manifest], schema: StructType, *, only: Collection[str] | None = None,
+    keys_from: Collection[Manifest] | None = None,
+) -> BatchReader:  # fmt: skip
     """Return a lazy reader of some change sets, which converts their values to `schema`. Raise LakeError if a body is missing.
 
     `only` restricts it to the bodies with these hashes. None means all bodies, and an empty collection means none.
+
+    An erased key is returned in its plain form if one of the change sets `keys_from` has that. These default to all complete
+    ones, so that any two readers agree. Finding such keys decodes those of all these change sets, once per listing.
     """
     with_versions = [each for each in manifests if each.versions and (only is None or only)]
     batches = listing.batches_of(with_versions)
@@ -181,7 +222,23 @@ def open_batches(
     assert lookup.snapshot is not None
     hashes = lookup.values(batches, "hash") if only is None else only
     bodies = locate_bodies(lookup.evaluator, lookup.snapshot, hashes, _MISSING)
-    return BatchReader(listing, with_versions, schema, batches, bodies)
+    sources = listing.complete if keys_from is None else keys_from
+    if not sources or all(each.erased_up_to is None for each in with_versions):
+        return BatchReader(listing, with_versions, schema, batches, bodies)
+    return BatchReader(listing, with_versions, schema, batches, bodies, _known_keys(listing, sources))
+
+
+def _known_keys(listing: Listing, manifests: Collection[Manifest]) -> Relation:
+    """Return the erased keys of some change sets that these also have in their plain form, materialized."""
+
+    def versions_of(some: Collection[Manifest]) -> DataFrame:
+        return open_batches(listing, some, StructType(), keys_from=()).versions().node
+
+    def find() -> Relation:
+        with_erased = versions_of([each for each in manifests if each.erased_up_to is not None])
+        return listing.lookup.evaluator.run(erased_keys.known_keys(with_erased, among=(versions_of(manifests),)))
+
+    return listing.lookup.memoized(("known keys", *sorted(each.id for each in manifests)), find)
 
 
 def versions_of_same_keys(others: BatchReader, large: BatchReader, *, with_batch: bool = False) -> Relation:
@@ -265,10 +322,17 @@ def posts(versions: DataFrame, manifest: Manifest, *, count: int | None = None, 
     if not manifest.versions:
         batches = versions.sparkSession.range(1).selectExpr("X'' AS body", "0 AS versions", "0 AS decoded_size")
     else:
+        if manifest.erased_up_to is not None:
+            values, positions = (
+                columns.value_names(manifest.table_schema),
+                RowIdentity(manifest.table_schema, manifest.key).key_fields,
+            )
+            key_columns = [values[each] for each in positions]
+            versions = erased_keys.with_erased_marks(versions, up_to=manifest.erased_up_to, key_columns=key_columns)
         gathered = versions.repartition(1) if (count or manifest.versions) < ROWS_PER_TASK else versions
         # Only a large first copy (`shared`) stores each batch's lowest and highest values, by which later reads skip batches.
         names = [each.value_name for each in bounded] if manifest.shared else None
-        batches = encoding.encode(gathered, manifest.table_schema, stores_keys=not manifest.key, bounded=names)
+        batches = encoding.encode(gathered, manifest.table_schema, stores_keys=_stores_keys(manifest), bounded=names)
     return batches.select("body", *_post_columns(manifest, {change_sets.DIGEST: _digest(bounded)} if manifest.shared else {}))
 
 

@@ -104,13 +104,14 @@ class Manifest(BaseModel, frozen=True):
         rewritten_by: The store that has posted it in place of other change sets, unless an earlier release has.
         has_all_edits: Whether the table had no unsent edit left at its `commit`. Earlier releases do not say so.
         chain: The `Link` of the change set that it follows, and those of the passes that it covers. See `forks`.
+        erased_up_to: If some of its deletion marks have erased keys (`rules.erased_keys`), a number that none of them exceeds.
         withdrawn: The ranges of numbers, each without its ends, that its writer has used twice.
         altered_parts: The `Layout.digests` that some of the layouts which it replaces had, but not all.
         superseded_by: If versions were left out of it, the number up to which each writer's versions supersede these.
         listed: The columns that the file of its writer's site has listed.
     """
 
-    format: Literal[1, 2, 3, 4, 5] = 1
+    format: Literal[1, 2, 3, 4, 5, 6] = 1
     id: str
     writer: str
     previous: int
@@ -135,6 +136,7 @@ class Manifest(BaseModel, frozen=True):
     rewritten_by: str | None = None
     has_all_edits: bool = False
     chain: tuple[Link, ...] = ()
+    erased_up_to: int | None = None
     withdrawn: tuple[tuple[int, int], ...] = ()
     altered_parts: tuple[tuple[str, str], ...] = ()
     superseded_by: dict[str, int] | None = None
@@ -181,6 +183,12 @@ class Manifest(BaseModel, frozen=True):
         """Return whether a table with these cursors has yet to apply some of this change set."""
         return self.number > cursors.get(self.writer, change_sets.START)
 
+    def with_marks_erased(self, *numbers: int | None) -> Manifest:
+        """Return this manifest for batches whose deletion marks have erased keys up to the highest of some numbers, if any."""
+        if not (given := [each for each in (self.erased_up_to, *numbers) if each is not None]):
+            return self
+        return self.model_copy(update={"erased_up_to": max(given), "format": 6})
+
 
 def format_for(
     key: Sequence[str], generation: Generation | None, listed: ColumnList, overwrite: Overwrite | None = None
@@ -189,7 +197,8 @@ def format_for(
 
     Format 2 adds generations and tables without a key. Format 3 adds generations that build on an earlier one or follow
     a drop of the table (`last_drop`), and the overwrites of tables without a key. Only a change set with `withdrawn` ranges needs
-    format 4. Format 5 adds a list of columns, without which a site would send its local ones.
+    format 4. Format 5 adds a list of columns, without which a site would send its local ones. Only a change set with
+    erased keys needs format 6.
     """
     if listed is not None:
         return 5

@@ -1,7 +1,8 @@
 """Find the batches that have the values of superseded versions, and rewrite only these.
 
 This reads only the folder, so it also works for a table that this site does not replicate. A version is *dominated* if a later
-one was made with knowledge of it. The last deletion of a key and the losers of conflicts are not, so they stay.
+one was made with knowledge of it. The last deletion of a key and the losers of conflicts are not, so they stay. But a sweep
+erases the keys of deletion marks.
 
 A change set covers a range of its writer's numbers, above `previous` and up to `number`. A rewrite covers the same numbers as its
 originals. So ranges overlap if two stores have rewritten at once, or if a rewrite has arrived before its originals' deletion.
@@ -23,7 +24,7 @@ from pyspark.sql import DataFrame
 from pyspark.sql import functions as F
 from pyspark.sql.types import StructType
 
-from pfspark.rules import row_versions
+from pfspark.rules import erased_keys, row_versions
 from pfspark.spark.data.conversion import struct
 from pfspark.spark.data.relation import Relation
 from pfspark.spark.graph.dag import rule
@@ -69,10 +70,11 @@ class Survey:
     """The superseded versions of some complete change sets.
 
     Attributes:
-        spans: The spans to rewrite, because they have the values of such versions or store some versions twice.
+        spans: The spans to rewrite, because they have the values of such versions, keys to erase, or some versions twice.
         dominated: The versions, each with its `batch`.
         batches: The number of versions in each batch by the hash of its body, by the ID of the change set.
-        affected: The hashes of the bodies that have the values of a dominated version. A dominated deletion mark has none.
+        affected: The hashes of the bodies that have a dominated version or keys to erase.
+        marks: The result of `plain_marks`, if their keys are to be erased.
         numbers: The number up to which the change sets have the versions of each writer without a gap.
     """
 
@@ -81,11 +83,23 @@ class Survey:
     dominated: Relation
     batches: Mapping[str, Mapping[str, int]]
     affected: frozenset[str]
+    marks: Mapping[str, int]
     numbers: Mapping[str, int]
 
 
-def survey(listing: Listing, manifests: Sequence[Manifest]) -> Survey:
-    """Find the superseded versions in some complete change sets, and the spans to rewrite for them. Only keys are decoded."""
+def plain_marks(listing: Listing, manifests: Sequence[Manifest]) -> dict[str, int]:
+    """Find the deletion marks that still have their keys. Return the highest number of those in each body, by its hash."""
+    evaluator = listing.lookup.evaluator
+    reader = open_batches(listing, [each for each in manifests if each.key and not each.shared], StructType(), keys_from=())
+    found = evaluator.run_few(erased_keys.plain_marks(reader.versions(with_batch=True).node))
+    return {row["batch"]: row["last"] for row in evaluator.records(found, ["batch"])}
+
+
+def survey(listing: Listing, manifests: Sequence[Manifest], marks: Mapping[str, int]) -> Survey:
+    """Find the superseded versions in some complete change sets, and the spans to rewrite for them or for some `plain_marks`.
+
+    Only keys are decoded.
+    """
     listing, by_set = listing.with_all_batches(), defaultdict[str, dict[str, int]](dict)
     evaluator, manifests = listing.lookup.evaluator, [each for each in manifests if not listing.is_forked(each)]
     for row in listed(evaluator, listing.batches_of(manifests).select(struct("id string, hash string, versions bigint")), "hash"):
@@ -93,7 +107,7 @@ def survey(listing: Listing, manifests: Sequence[Manifest]) -> Survey:
             by_set[row["id"]][row["hash"]] = row["versions"]
     dominated = _dominated(listing, [each for each in manifests if each.versions], by_set)
     affected = [] if dominated.is_empty else listed(evaluator, evaluator.run_few(_by_batch(dominated.node)), "batch")
-    with_values = {row["batch"] for row in affected if row["has_values"]}
+    with_values = {row["batch"] for row in affected if row["has_values"]} | marks.keys()
     spans = [
         span
         for span in _spans(listing, manifests)
@@ -101,7 +115,7 @@ def survey(listing: Listing, manifests: Sequence[Manifest]) -> Survey:
     ]
     linked = (each.manifest for each in listing.sets if each.is_linked and each.manifest in manifests)
     numbers = dict(sorted((each.writer, each.number) for each in linked))  # the highest number of each writer comes last
-    return Survey(listing, spans, dominated, by_set, frozenset(with_values), numbers)
+    return Survey(listing, spans, dominated, by_set, frozenset({*marks, *(row["batch"] for row in affected)}), marks, numbers)
 
 
 def _dominated(listing: Listing, manifests: Sequence[Manifest], by_set: Mapping[str, Mapping[str, int]]) -> Relation:
@@ -182,6 +196,7 @@ def _rewrite(store: Store, found: Survey, run: Sequence[Span]) -> None:
     reader = open_batches(listing, sets, schema, only={body for each in sets for body in found.batches[each.id]} - reused.keys())
     count = evaluator.run(_without(reader.versions().node, dominated=found.dominated.node)).estimated_rows
     manifest = rewriting.rewritten_manifest(listing, sets, count + sum(reused.values()), found.numbers)
+    manifest = manifest.with_marks_erased(*(found.marks.get(body) for each in sets for body in found.batches[each.id]))
     posts = [batches.reposts(listing, manifest, reused)] if reused else []
     if count or not reused:  # even if no version is left, an empty batch must cover the numbers, or they would be a gap
         dominated = for_join(evaluator.spark, found.dominated.select(struct(_IDENTITY)))
@@ -194,7 +209,7 @@ def _rewrite(store: Store, found: Survey, run: Sequence[Span]) -> None:
 def _reusable(found: Survey, span: Span, schema: StructType) -> dict[str, int]:
     """Return the bodies of a span that need no rewriting, by hash, each with its number of versions.
 
-    Such a body has the wanted `schema` and no dominated values. It must also be in every change set of the span, because it could
+    Such a body has the wanted `schema` and is not `affected`. It must also be in every change set of the span, because it could
     otherwise share versions with a body that is rewritten.
     """
     if any(each.table_schema != schema for each in span.sets):

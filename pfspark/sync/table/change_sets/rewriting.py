@@ -69,7 +69,8 @@ def rewritten_manifest(
         "rewritten_by": listing.folder.store,
         "superseded_by": dict(numbers) if is_shortened else None,  # the highest number of each writer comes last
     }
-    return Manifest.model_validate(manifests[-1].model_dump() | update)
+    merged = Manifest.model_validate(manifests[-1].model_dump() | update)
+    return merged.with_marks_erased(*(each.erased_up_to for each in manifests))
 
 
 def post_instead(store: Store, listing: Listing, posts: Sequence[DataFrame], replaced: Sequence[Manifest]) -> None:

@@ -11,7 +11,7 @@ from datetime import UTC, datetime, timedelta
 
 from pyspark.sql import DataFrame
 
-from pfspark.rules import row_decisions, row_instances, row_versions
+from pfspark.rules import erased_keys, row_decisions, row_instances, row_versions
 from pfspark.rules.row_decisions import CHANGED, REFUSED, ROWS, SETTINGS, TARGETS, Situation, Wait
 from pfspark.rules.row_instances import Candidates
 from pfspark.spark.data.conversion import struct
@@ -28,6 +28,7 @@ from pfspark.sync.table.rows.key_filter import ALL_KEYS, KeyFilter, key_filter
 from pfspark.sync.table.rows.packed_rows import PackedRows
 from pfspark.sync.table.rows.sizing import is_bulk, lazy, materialized, planned, reusable
 from pfspark.sync.table.state.pass_state import State
+from pfspark.sync.table.state.records import restored
 
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
@@ -77,9 +78,9 @@ def read_inputs(plan: Plan, scope: Scope) -> Inputs:
     lazy until the decisions read them.
     """
     observed, evaluator, table = plan.observed, plan.observed.lookup.evaluator, plan.observed.table
-    reader, settings = open_batches(observed.listing, plan.incoming, plan.columns.schema), _settings(plan)
+    reader, settings = open_batches(observed.listing, plan.incoming, plan.columns.schema, keys_from=()), _settings(plan)
     scope, packed, removed = _with_rows_without_key(plan, scope, settings)
-    versions, keys = reader.versions(), ALL_KEYS
+    versions, keys = _new_versions(plan, scope, reader), ALL_KEYS
     # Whether the table's history, or its own change sets, show that it has had versions which the records lack.
     has_unrecorded_versions = plan.unrecorded_write is not None or any(each.writer == plan.writer.label for each in plan.incoming)
     reads_some_records = observed.tally.keys > 0 and not scope.is_full
@@ -92,12 +93,13 @@ def read_inputs(plan: Plan, scope: Scope) -> Inputs:
         keys = _key_filter(plan, scope.changed, versions, removed)
         wanted = scope.changed.estimated_rows + versions.estimated_rows
         known, state = observed.records.look_up(observed.state, keys, wanted, observed.listing.complete)
-        records = observed.records.current(known, scope.changed, versions)
+        records = observed.records.current(observed.state, known, scope.changed, versions)
         if (extended_scope := _with_unsent_edits(plan, scope, records)) is None:
             return read_inputs(plan, ALL_ROWS)
         scope = extended_scope
     else:
         known, state = observed.records.look_up(observed.state, keys, observed.tally.keys, observed.listing.complete)
+        versions, known = _with_restored_keys(plan, scope, versions, known)
         records = evaluator.run_or_plan(row_decisions.current_records(known.node))
     records = recovery.without_withdrawn(plan, records, versions)
     synchronized = recovery.rows_after_unrecorded_pass(plan, versions, records)
@@ -127,6 +129,27 @@ def read_inputs(plan: Plan, scope: Scope) -> Inputs:
     return Inputs(
         scope, reader, keys, packed, multiset, settings, rows, incoming, records, synchronized is not None, state, removed
     )
+
+
+def _new_versions(plan: Plan, scope: Scope, reader: BatchReader) -> Relation:
+    """Return the incoming versions. Unless all rows are compared, the records have those with erased keys, which are left out."""
+    if scope.is_full or all(each.erased_up_to is None for each in reader.manifests):
+        return reader.versions()
+    return planned(plan.observed.lookup.evaluator, erased_keys.with_plain_keys(reader.versions().node), reader.count)
+
+
+def _with_restored_keys(plan: Plan, scope: Scope, versions: Relation, records: Relation) -> tuple[Relation, Relation]:
+    """Return the versions and the stored records of a comparison of all rows, with each erased key that any input knows."""
+    state, table, evaluator = plan.observed.state, plan.observed.table, plan.observed.lookup.evaluator
+    if not (
+        scope.is_full and ((state and state.has_erased_keys) or any(each.erased_up_to is not None for each in plan.incoming))
+    ):
+        return versions, records
+    sources = [versions, records, scope.changed]
+    if table and not table.is_unwritten:
+        sources.append(lazy(table.hashed_rows(plan.columns.key), ROWS, table.estimated_rows))
+    known = evaluator.run(erased_keys.known_keys(versions.node, records.node, among=tuple(each.node for each in sources)))
+    return restored(evaluator, versions, known), restored(evaluator, records, known)
 
 
 def _with_rows_without_key(

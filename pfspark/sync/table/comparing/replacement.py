@@ -253,9 +253,10 @@ def _lost_rows(observed: Observation, decisions: Decisions, table: TableView, he
     # Use the former key if the table's columns still suit it, or else the new key, or else none.
     key = next((each for each in (state.table.key if state else new_key, new_key) if is_usable_key(table.schema, each)), ())
     are_records_usable = state is not None and state.table.key == key and not follows_drop(state, generation)
-    records = row_decisions.current_records(observed.records.of_state(state if are_records_usable else None).node)
-    if key:
-        rows = lazy(table.hashed_rows(key), ROWS, table.estimated_rows).node
+    keyed = lazy(table.hashed_rows(key), ROWS, table.estimated_rows).node if key else None
+    records = row_decisions.current_records(observed.records.of_state(state if are_records_usable else None, rows=keyed).node)
+    if keyed is not None:
+        rows = keyed
     else:  # the keys must not change until the verdict is carried out
         multiset = read_multiset(evaluator, table, NewKeys(generation.founder if generation else "", 0))
         rows = multiset.keyed_hashes(records, Relation.empty(struct(VERSIONS)).node, among=Candidates.PRESENT)

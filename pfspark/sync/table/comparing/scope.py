@@ -16,6 +16,7 @@ from pfspark.sync.table.delta.fallbacks import try_read
 from pfspark.sync.table.delta.view import TableView
 from pfspark.sync.table.planning.plan import Plan
 from pfspark.sync.table.rows.sizing import is_bulk, materialized
+from pfspark.sync.table.state.records import erased_among
 
 
 @dataclass(frozen=True)
@@ -45,17 +46,19 @@ def choose_keys(plan: Plan) -> Scope:
     """Return which of the table's keys the pass compares with their records.
 
     Normally these are the keys that users have changed, plus the waiting keys if they need another look. All rows are compared if
-    the change feed cannot supply the changes, if the request asks for it, or if the records may be incomplete.
+    the change feed cannot supply the changes, if the request asks for it, if the records may be incomplete, or if a key to
+    compare is erased, so that its row cannot be looked up.
     """
     if not plan.columns.key:
         return _scope_without_key(plan)
     changed = _changed_keys(plan)
-    if changed is None or plan.observed.attempt.is_full or plan.situation.is_recovery:
+    if changed is None or plan.observed.attempt.is_full or plan.situation.is_recovery or plan.receives_erased_keys:
         return Scope(changed or _NO_KEYS, is_full=True)
     if not plan.observed.tally.has_waiting_keys:
         return Scope(changed, is_full=False)
     if _revisits_waiting_keys(plan):
-        return Scope(_with_waiting_keys(plan, changed), is_full=False)
+        keys = _with_waiting_keys(plan, changed)
+        return Scope(changed, is_full=True) if _has_erased_key(plan, keys) else Scope(keys, is_full=False)
     return Scope(changed, is_full=False, has_waiting_keys=False)
 
 
@@ -146,6 +149,11 @@ def _with_waiting_keys(plan: Plan, changed: Relation) -> Relation:
     keys = waiting.select(struct("key string")).fetched()
     count = changed.estimated_rows + sum(observed.tally.waiting.values())
     return materialized(observed.lookup.evaluator, _with_keys(changed.node, keys=keys.node), count)
+
+
+def _has_erased_key(plan: Plan, keys: Relation) -> bool:
+    state, evaluator = plan.observed.state, plan.observed.lookup.evaluator
+    return state is not None and state.has_erased_keys and not evaluator.run(erased_among(keys).node).is_empty
 
 
 @rule(CHANGED, drives=("changed", "keys"))

@@ -43,7 +43,7 @@ def compose_rows(decisions: Decisions) -> tuple[Decisions, PackedRows | None]:
     needy = evaluator.run(_needing_values(decisions.rows.node))
     heads = evaluator.run(row_versions.live_heads(needy.node, with_losers=decisions.mode.has_mixed_columns))
     listing = decisions.inputs.reader.listing
-    reader = open_batches(listing, change_sets_with(evaluator, listing.complete, heads), schema)
+    reader = open_batches(listing, change_sets_with(evaluator, listing.complete, heads), schema, keys_from=())
     versions = reader.with_values()
     if table and decisions.totals.sent_rows:
         own = outgoing_versions(decisions).selectExpr(*row_versions.IDENTITY, "hash", *in_columns(table.schema, schema))

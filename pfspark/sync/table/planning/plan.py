@@ -128,6 +128,14 @@ class Plan:
         return [*own, *self.arrivals.ready, *past_gaps] if self.reads_others else own
 
     @property
+    def receives_erased_keys(self) -> bool:
+        """Whether some `incoming` deletion marks that the records may lack have erased keys. Only a scan finds their rows."""
+        cursors = {} if self.situation.is_recovery else self.observed.cursors
+        return any(
+            each.erased_up_to is not None and each.erased_up_to > cursors.get(each.writer, START) for each in self.incoming
+        )
+
+    @property
     def must_announce(self) -> bool:
         """Whether the pass must send a change set even if no row has changed.
 

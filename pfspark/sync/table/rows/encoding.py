@@ -1,8 +1,10 @@
 """The body of a batch: an Arrow IPC stream, compressed with Zstandard.
 
 Its columns are the `VERSION_COLUMNS` and the table's `value_names`. A deletion has only its key columns. If the table has none,
-the `key` of each version follows as a last column. Python never converts a value, so each arrives exactly. The functions that the
-executors run are closures that need only PyArrow, and not pfspark.
+the `key` of each version follows as a last column. So does the erased key of a deletion, whose key columns are then null.
+
+Python never converts a value, so each arrives exactly. The functions that the executors run are closures that need only PyArrow,
+and not pfspark.
 """
 
 from __future__ import annotations
@@ -141,9 +143,9 @@ def decode(
 ) -> DataFrame:
     """Unpack bodies into one row for each version, decoding only the wanted columns.
 
-    These are the version's own `fields`, the table's columns at the positions `values`, and any stored `key`. `bodies` has
-    `hash`, `body` and, if that is wanted, `origin`. The field `batch` is that hash. Reading the result fails with `DAMAGED` if a
-    body does not match its hash.
+    These are the version's own `fields`, the table's columns at the positions `values`, and with `stores_keys` the `key`, which
+    is null for a body that lacks it. `bodies` has `hash`, `body` and, if that is wanted, `origin`. The field `batch` is that
+    hash. Reading the result fails with `DAMAGED` if a body does not match its hash.
     """
     stored, offset, problem = batch_schema(schema, stores_keys=stores_keys), len(struct(VERSION_COLUMNS)), DAMAGED
     included = [
@@ -157,15 +159,17 @@ def decode(
 
     def read(batches: Iterator[pa.RecordBatch]) -> Iterator[pa.RecordBatch]:
         """Check each body against its SHA-256 hash, and yield its wanted columns, with the `repeated` ones in each row."""
-        options = pa.ipc.IpcReadOptions(included_fields=included, use_threads=False)
         for batch in batches:
             for digest, body, *others in zip(*batch.columns, strict=True):
                 if not body.is_valid or hashlib.sha256(body.as_buffer()).hexdigest() != digest.as_py():
                     raise ValueError(problem)
+                lacks_key = stores_keys and "key" not in pa.ipc.open_stream(body.as_buffer()).schema.names
+                options = pa.ipc.IpcReadOptions(included_fields=included[:-1] if lacks_key else included, use_threads=False)
+                constants = [pa.scalar(None, pa.string()), *others] if lacks_key else others
                 for piece in pa.ipc.open_stream(body.as_buffer(), options=options):
                     # A batch marks the fields that its query could never make null, but a task's results need one schema.
                     arrays = zip(
-                        (*piece.columns, *(pa.repeat(each, piece.num_rows) for each in others)), common.types, strict=True
+                        (*piece.columns, *(pa.repeat(each, piece.num_rows) for each in constants)), common.types, strict=True
                     )
                     yield pa.record_batch(
                         [each if each.type == kind else each.cast(kind) for each, kind in arrays], schema=common

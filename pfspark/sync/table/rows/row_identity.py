@@ -13,6 +13,7 @@ from pyspark.sql import types as T
 
 from pfspark.errors import UsageError
 from pfspark.model.units import did_you_mean
+from pfspark.rules import erased_keys
 from pfspark.rules.row_decisions import NULL_KEY
 from pfspark.storage.delta.quoting import field_of, literal
 from pfspark.sync.table.rows.columns import FLOATS, INTEGERS, field_named, sql_type, value_names
@@ -77,7 +78,7 @@ class RowIdentity:
             return f"concat('a row with the hash ', element_at(split(key, '{_SEPARATOR}'), -2))"
         named = zip(self.key_fields.values(), self.decoded_key().values(), strict=True)
         parts = (f"concat({literal(each.name + '=')}, make_valid_utf8(CAST({value} AS STRING)))" for each, value in named)
-        return f"concat_ws(', ', {', '.join(parts)})"
+        return f"IF(startswith(key, '{erased_keys.FIRST}'), 'a row whose key is erased', concat_ws(', ', {', '.join(parts)}))"
 
     @property
     def description(self) -> str:

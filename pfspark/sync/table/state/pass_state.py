@@ -60,6 +60,7 @@ class State:
         confirms: The step of the intended state that this one confirms. It counts only while that step's rows exist.
         base: The first copy whose batches stand in for the records of its keys, until these get others.
         is_in_doubt: Whether a later pass may have written the table, although its records were discarded.
+        has_erased_keys: Whether some records may have erased keys (`rules.erased_keys`).
     """
 
     table: TablePosition
@@ -74,6 +75,7 @@ class State:
     confirms: int | None = None
     base: Base | None = None
     is_in_doubt: bool = False
+    has_erased_keys: bool = False
 
     @property
     def is_intended(self) -> bool:
@@ -100,6 +102,7 @@ class State:
             state = replace(self, first_step=self.step, merged_after=self.step - 1)
         else:
             state = replace(self, first_step=last.first_step, merged_after=last.merged_after, base=last.base)
+            state = state.with_erased_keys() if last.has_erased_keys else state
         return state._left_out_of_merges() if records >= UNMERGED_RECORDS else state
 
     def with_first_copy(self, writer: str, number: int, version: SharedVersion, schema: dict[str, Any]) -> State:
@@ -110,6 +113,10 @@ class State:
     def with_base(self, base: Base) -> State:
         """Return this state with an updated `base`, whose `wide_reads` include those of this pass."""
         return replace(self, base=base)
+
+    def with_erased_keys(self) -> State:
+        """Return this state for records of which some may have erased keys."""
+        return replace(self, has_erased_keys=True)
 
     def needs_only(self, change_sets: Iterable[Manifest]) -> bool:
         """Return whether the records depend on no change set other than these: the state has no base, or it is one of them."""

@@ -4,7 +4,7 @@ A pass appends its records together with its state, in one commit. If it also wr
 intended. The commit in the user's table then decides whether the records count: it carries the state's `marker`.
 
 The state is one JSON row. It is stored like the records, under the pair and the pass's step. A key's latest record is *current*,
-and supersedes its others.
+and supersedes its others. That includes a record under the key's erased form.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from pyspark.sql import DataFrame, Window
 from pyspark.sql import functions as F
 
 from pfspark.model.schemas import BASE_SUFFIX, TABLE_RECORDS
-from pfspark.rules import row_decisions
+from pfspark.rules import erased_keys, row_decisions
 from pfspark.rules.dataframe_ops import union_all
 from pfspark.rules.row_decisions import RECORD_COLUMNS
 from pfspark.spark.data.conversion import schema_of, struct
@@ -35,7 +35,7 @@ from pfspark.sync.table.change_sets.manifests import Manifest
 from pfspark.sync.table.delta.write_errors import TableChangedError
 from pfspark.sync.table.rows.bounds import Bounds
 from pfspark.sync.table.rows.key_filter import ALL_KEYS, KeyFilter
-from pfspark.sync.table.rows.sizing import is_bulk, listed, materialized, named_keys
+from pfspark.sync.table.rows.sizing import NO_KEYS, is_bulk, listed, materialized, named_keys, planned
 from pfspark.sync.table.state import bases, stored_states
 from pfspark.sync.table.state.pass_state import UNMERGED_RECORDS, State
 
@@ -87,12 +87,21 @@ class Records:
         found = {row["step"]: row["at"] for row in self.tables.recent_snapshot().optimistically(query)}
         return found != {step: at for step, at in self.written_at.items() if step >= first}
 
-    def of_state(self, state: State | None, *, within: Sequence[Bounds] | None = None) -> Relation:
+    def of_state(self, state: State | None, *, within: Sequence[Bounds] | None = None, rows: DataFrame | None = None) -> Relation:
         """Return a state's stored records, including superseded ones, and those that its base implies.
 
-        With `within`, the batches of the base that lie outside these bounds are skipped.
+        With `within`, the batches of the base that lie outside these bounds are skipped. An erased key is restored if
+        another record, or one of the table's `rows`, has it.
         """
-        return self._with_implied(self.stored_in(state), state, bases.batches_within(self._base_batches(state), within), ALL_KEYS)
+        stored = self._with_restored_keys(state, self.stored_in(state), *(() if rows is None else (rows,)))
+        return self._with_implied(stored, state, bases.batches_within(self._base_batches(state), within), ALL_KEYS)
+
+    def _with_restored_keys(self, state: State | None, stored: Relation, *rows: DataFrame) -> Relation:
+        """Return some `stored` records with each erased key restored that they, or some other `rows`, have in its plain form."""
+        if not (state and state.has_erased_keys):
+            return stored
+        known = self.evaluator.run(erased_keys.known_keys(stored.node, among=(stored.node, *rows)))
+        return restored(self.evaluator, stored, known)
 
     def look_up(
         self, state: State | None, keys: KeyFilter, count: int, listed: Iterable[Manifest]
@@ -149,11 +158,20 @@ class Records:
         # `NULL_KEY` is the empty string, so the comparison leaves out only the rows of states, whose key is null.
         return in_steps.where(lambda column: (column("pair") == self.pair) & (column("key") >= row_decisions.NULL_KEY))
 
-    def current(self, stored: Relation, *keys: Relation) -> Relation:
-        """Return the latest of the `stored` records for each key that occurs in any of `keys`, materialized.
+    def current(self, state: State | None, stored: Relation, *keys: Relation) -> Relation:
+        """Return the latest of a state's `stored` records for each key that occurs in any of `keys`, materialized.
 
-        The relations `keys` must be materialized already.
+        The relations `keys` must be materialized already. A key that has no such record is also looked up in its erased form.
         """
+        found = self._latest(stored, *keys)
+        if not (state and state.has_erased_keys):
+            return found
+        forms = erased_keys.erased_forms(*(each.node for each in keys), unless=found.node)
+        if (wanted := materialized(self.evaluator, forms, sum(each.estimated_rows for each in keys))).is_empty:
+            return found
+        return found.union(restored(self.evaluator, self._latest(erased_among(self.stored_in(state)), wanted), wanted))
+
+    def _latest(self, stored: Relation, *keys: Relation) -> Relation:
         if (named := named_keys(*keys)) is None:
             current = _current_of(*(each.node for each in keys), stored=stored.fetched().node)
         else:
@@ -234,25 +252,29 @@ class Records:
         else:
             self._delete(f"step > {state.merged_after} AND step < {current._merge_recent(state).step}")
 
-    def store_implied(self, *, is_forced: bool = False) -> None:
+    def store_implied(self, *, is_forced: bool = False, erasing: Relation = NO_KEYS) -> None:
         """Store the records that the last state's base implies, and delete all earlier ones, so that none needs its batches.
 
         Without a base, only the rows before its `first_step` are deleted, unless it `is_forced`. The records are then rewritten
-        all the same, which removes every earlier state, with any row values that its notices quote.
+        all the same, which removes every earlier state, with any row values that its notices quote. So they are if there are
+        keys for `erasing`.
         """
         state = self.states[0]
-        self._delete(f"step < {(self._rewrite(state) if state.base or is_forced else state).first_step}")
+        is_rewritten = state.base or is_forced or not erasing.is_empty
+        self._delete(f"step < {(self._rewrite(state, erasing) if is_rewritten else state).first_step}")
 
-    def _rewrite(self, state: State) -> State:
-        """Append a copy of all current records, and return the state from which only that copy counts."""
-        rewritten = state.with_records_rewritten()
-        self.append(rewritten, self.evaluator.run_or_plan(row_decisions.current_records(self.of_state(state).node)))
+    def _rewrite(self, state: State, erasing: Relation = NO_KEYS) -> State:
+        """Append a copy of all current records, `erasing` some keys, and return the state from which only that copy counts."""
+        rewritten, current = state.with_records_rewritten(), row_decisions.current_records(self.of_state(state).node)
+        if not erasing.is_empty:
+            rewritten, current = rewritten.with_erased_keys(), erased_keys.with_erased(current, keys=erasing.node)
+        self.append(rewritten, self.evaluator.run_or_plan(current))
         return rewritten
 
     def _merge_recent(self, state: State) -> State:
         """Append a copy of the current records of the steps above `merged_after`, and return the state that has it."""
         recent = self.stored_in(state).where(lambda column: column("step") > state.merged_after).fetched()
-        merged = self.evaluator.run(row_decisions.current_records(recent.node))
+        merged = self.evaluator.run(row_decisions.current_records(self._with_restored_keys(state, recent).node))
         following = state.with_recent_records_merged(merged.estimated_rows)
         self.append(following, merged)
         return following
@@ -261,6 +283,19 @@ class Records:
         """Read the records again to include what was appended since, or return None if `state` is not the latest that counts."""
         current = read_records(self.tables, self.evaluator, self.pair)
         return current if current.states and current.states[0].step == state.step else None
+
+
+def erased_among(rows: Relation) -> Relation:
+    """Return the rows whose `key` is erased. They are neighbors, so Delta skips the files of other records."""
+    return rows.where(lambda column: (column("key") >= erased_keys.FIRST) & (column("key") < erased_keys.END))
+
+
+def restored(evaluator: Evaluator, rows: Relation, known: Relation) -> Relation:
+    """Return rows with the plain forms of some materialized `erased_keys.KNOWN` keys. They stay materialized or lazy."""
+    if known.is_empty:
+        return rows
+    result = erased_keys.restored(rows.node, known=known.node)
+    return planned(evaluator, result, rows.estimated_rows) if rows.count is None else evaluator.run(result)
 
 
 def read_records(tables: Tables, evaluator: Evaluator, pair: str) -> Records:
@@ -297,11 +332,10 @@ def _state_rows(stored: Relation, pairs: Sequence[str]) -> Relation:
     return stored.where(lambda column: column("pair").isin([*pairs]) & (column("state") > ""))
 
 
-def pairs_needing_batches(tables: Tables, evaluator: Evaluator) -> set[str]:
-    """Return the pairs whose records list the batches of a base, and so keep these batches in the lake."""
-    stored = tables.recent_snapshot().relation(TABLE_RECORDS)
-    described = stored.where(lambda column: (column("state") > "") & (column("key") > ""))  # only such a list's rows have both
-    pairs = _distinct_pairs(described.select(struct("pair string")).fetched().node)
+def stored_pairs(tables: Tables, evaluator: Evaluator) -> set[str]:
+    """Return the pairs that have records."""
+    states = tables.recent_snapshot().relation(TABLE_RECORDS).where(lambda column: column("state") > "")
+    pairs = _distinct_pairs(states.select(struct("pair string")).fetched().node)
     return {row["pair"].removesuffix(BASE_SUFFIX) for row in listed(evaluator, evaluator.run_few(pairs), "pair")}
 
 

@@ -18,6 +18,7 @@ from pfspark.sync.table.state.pass_state import State
 
 _STATE = TypeAdapter(State)
 _PARTS = ("table", "folder", "layout", "summary")
+_WRITER_OF_ERASED = "writer_beside_erased_keys"
 _LAYOUT_VERSION = 2
 """Rises when a layout gains a part, so that each source compares its layout with the announced one again."""
 
@@ -28,6 +29,8 @@ def to_json(state: State) -> str:
     fields = {name: value for name, value in nested.items() if name not in _PARTS}
     for part in _PARTS:
         fields |= nested[part]
+    if fields.pop("has_erased_keys"):  # an earlier release would take them for the keys of rows, so it must not read this state
+        fields[_WRITER_OF_ERASED] = fields.pop("writer")
     notices = state.summary.notices
     fields |= {"notices": [(each.text, each.rows) for each in notices], "notice_kinds": [each.kind for each in notices]}
     return json.dumps(fields | {"is_intended": state.is_intended, "layout_version": _LAYOUT_VERSION}, separators=(",", ":"))
@@ -44,6 +47,8 @@ def from_json(text: str) -> State:
 def _completed(stored: Mapping[str, Any]) -> dict[str, Any]:
     """Return the fields of a stored state. Those that its release did not have yet are derived from the ones that it had."""
     fields = {"writer": stored.get("writer_beside_base"), **stored}
+    if _WRITER_OF_ERASED in stored:
+        fields |= {"writer": stored[_WRITER_OF_ERASED], "has_erased_keys": True}
     if "unsent_rebuild" not in stored and stored.get("overwritten_at"):
         fields["unsent_rebuild"] = {"micros": stored["overwritten_at"]}
     # Earlier releases store only `is_intended`. Without checksums, the write is checked by comparing the rows.
