@@ -108,6 +108,7 @@ def test_keys_stay_and_are_overdue_while_another_site_runs_an_older_release(pair
         return older_sites(folder, {site: [each.model_copy(update=earlier) for each in syncs] for site, syncs in others.items()})
 
     def formats():
+        a.lake.run(flush=True)
         return {json.loads(each[ROW_BATCH])["format"] for each in a.batches()}
 
     a.sql("DELETE FROM $t WHERE id = 3")

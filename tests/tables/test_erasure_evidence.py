@@ -183,7 +183,7 @@ def overdue_on(table, number):
         return "".join(each for each in table.lake.overdue(timedelta(0)) if "overdue for" in each)
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 @pytest.mark.data_loss
 def test_erasure_is_overdue_while_a_repair_has_set_a_file_aside(swept):
     content = swept.path.with_name("lake") / "content"
