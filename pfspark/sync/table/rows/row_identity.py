@@ -14,6 +14,7 @@ from pyspark.sql import types as T
 from pfspark.errors import UsageError
 from pfspark.model.command_lines import OPENING
 from pfspark.model.units import did_you_mean
+from pfspark.rules import erased_keys
 from pfspark.rules.row_decisions import NULL_KEY
 from pfspark.storage.delta.quoting import field_of, literal
 from pfspark.sync.table.rows.columns import FLOATS, INTEGERS, field_named, sql_type, value_names
@@ -78,7 +79,8 @@ class RowIdentity:
             return f"concat('a row with the hash ', element_at(split(key, '{_SEPARATOR}'), -2))"
         named = zip(self.key_fields.values(), self.decoded_key().values(), strict=True)
         parts = (f"concat({literal(each.name + '=')}, make_valid_utf8(CAST({value} AS STRING)))" for each, value in named)
-        return as_quotation(f"concat_ws(', ', {', '.join(parts)})")
+        quoted = as_quotation(f"concat_ws(', ', {', '.join(parts)})")
+        return f"IF(startswith(key, '{erased_keys.FIRST}'), 'a row whose key is erased', {quoted})"
 
     @property
     def description(self) -> str:
