@@ -98,7 +98,7 @@ def test_erasure_rewrites_only_the_affected_batches_and_changes_no_table_or_conf
     with day(5):
         eu.lake.maintain(), us.lake.maintain()
         assert [in_bodies(lake_of(each), erased | kept) for each in hosts] == [kept, kept]
-        assert us.replicate() == {} and not eu.problems | us.problems
+        assert us.replicate(tables="t") == {} and not eu.problems | us.problems
         assert us.replicate(tables="t", refill=True)["t"]["rows_written"] == 39
         assert eu["t"].rows() == us["t"].rows() == rows and us["t"].conflicts() == [(5, "loser", "us", False)]
         assert_verified(eu)
@@ -155,7 +155,7 @@ def test_creator_watches_the_rows_of_a_table_that_another_site_removes_before_th
     eu.replicate(), us.replicate()
     eu.declare(exclude=["again", "t"]), us.declare(exclude=["again", "t"])
     us.replicate(), eu.replicate()
-    eu.declare(exclude=["t"]), us.declare(exclude=["t"])
+    eu.declare(exclude=["t"], include=["again"]), us.declare(exclude=["t"], include=["again"])
     eu.replicate(), us.replicate(), eu.replicate()
     for number in 12, 61:
         with day(number):
@@ -315,7 +315,7 @@ def test_dropped_column_leaves_a_site_that_excludes_the_table_or_has_forgotten_i
             for each in eu, us, ap:
                 each.lake.maintain()
                 assert in_bodies(lake_of(each), values) == set() and not each.problems
-            us.replicate()
+            us.replicate(tables="t")
             assert "replacement" in us.problems["t"] and (100, "unseen") in us["t"].rows()
 
 
@@ -360,6 +360,7 @@ def test_batches_of_a_rolling_log_have_at_most_about_twice_its_rows(hosts, delet
     with day(12):
         writer.replicate()
         assert 120 <= rows_in_batches(writer) <= 240
+        other.replicate(direction="both")
         settle(eu, us)
         assert eu["t"].rows() == us["t"].rows() and len(us["t"].rows()) == 120
         assert_verified(eu, us)

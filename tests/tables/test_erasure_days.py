@@ -180,7 +180,7 @@ def test_no_file_of_any_lake_has_an_erased_value_after_thirty_days(tmp_path):
         assert kills == 1 and story.found(ERASED) == [{}] * 3
         assert [each.keys() for each in story.found(KEPT)] == [KEPT] * 3
 
-        story.replicate("us")
+        story.replicate("us", "tables='*'")
         for table, count in ("people", ROWS - 1), ("wide", 10):
             sums = [story.sql(host, f"SELECT count(*), bit_xor(xxhash64(*)) FROM ${table}#") for host in HOSTS]
             assert sums[0] == sums[1] == sums[2] and sums[0][0][0] == count

@@ -113,7 +113,7 @@ def test_table_is_reported_only_while_no_site_is_known_to_replicate_it(hosts):
     pass_days(hosts, 12, maintains=False, exclude="t")
     assert all("no site replicates it" in each.problems["t"] for each in hosts)
     with day(12):
-        us.replicate(), eu.replicate(exclude="t")
+        us.replicate(tables="t"), eu.replicate(exclude="t")
     assert not eu.problems | us.problems
 
 
@@ -183,7 +183,7 @@ def overdue_on(table, number):
         return "".join(each for each in table.lake.overdue(timedelta(0)) if "overdue for" in each)
 
 
-@pytest.mark.exhaustive
+@pytest.mark.integration
 @pytest.mark.data_loss
 def test_erasure_is_overdue_while_a_repair_has_set_a_file_aside(swept):
     content = swept.path.with_name("lake") / "content"
