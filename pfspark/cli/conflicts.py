@@ -62,7 +62,7 @@ def _in_pairs(conflicts: DataFrame) -> DataFrame:
     names = conflicts.columns[:-2]
     sides = {
         "winner": [*(F.lit(None) if name in STUB_COLUMNS else F.col("_winner")[name] for name in names), F.lit("")],
-        "loser": [*(F.expr(column(name)) for name in names), F.array_join("_differs", ", ")],
+        "loser": [*(F.expr(column(name)) for name in names), F.concat_ws(", ", "_differs")],
     }
     rows = (
         F.struct(*(value.alias(f"c{index}") for index, value in enumerate([F.lit(side), *values])))

@@ -32,7 +32,8 @@ class TableConflicts:
             The table's columns, followed by `_store` (the site at which the version was made), `_at` (the time of its commit) and
             `_deleted`. A deletion has only its key columns. So has a loser that a later change or a reseed has superseded. While
             there is one, two more columns follow, which are null for the others: `_superseded_key` (its key as text) and
-            `_table_version` (the version of the table at `_store` that has its values). Its `_winner` is null.
+            `_table_version` (the version of the table at `_store` that has its values). Its `_winner` and
+            `_differs` are null.
 
         Raises:
             UsageError: If no replicated table has that name, or several do.

@@ -125,10 +125,10 @@ class Replicate:
         resolved = resolve_schema(self._context.tables, schema)
         locations.require_persistent(self._context.tables.spark, resolved.parts)
         site = open_site(self._context, org, store, resolved.default_folder if folder is None else folder)
-        call = optional(store=store, folder=folder, org=org, policy_exempt=policy_exempt)
+        call = optional(store=store, folder=folder, org=org, policy_exempt=policy_exempt, no_rounds=not rounds)
         commands = Commands(
             ("replicate", as_argument(resolved.shown, resolved.path, resolved.parts), *call), site.tables.where, options,
-            of_schema=(*optional(table=patterns(tables), exclude=options.exclude), *key_options(named)),
+            of_schema=(*optional(table=patterns(tables), exclude=options.exclude), *key_options(named)), runs_rounds=rounds,
         )  # fmt: skip
         choices = Choices(
             tables=tuple(map(normalized, patterns(tables))),

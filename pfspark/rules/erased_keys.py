@@ -12,7 +12,7 @@ from collections.abc import Iterable
 from pyspark.sql import Column, DataFrame
 from pyspark.sql import functions as F
 
-from pfspark.rules import row_versions
+from pfspark.rules import predecessors, row_versions
 from pfspark.rules.dataframe_ops import union_all
 from pfspark.spark.graph.dag import rule
 
@@ -75,19 +75,36 @@ def plain_marks(versions: DataFrame) -> DataFrame:
     return versions.where(F.isnull("hash") & ~is_erased()).groupBy("batch").agg(F.max("cn").alias("last"))
 
 
+def _plain_and_not_waiting(records: DataFrame) -> DataFrame:
+    return records.where(~is_erased() & F.isnull("waits_for"))
+
+
 @rule("key string")
-def erasable(records: DataFrame, *, unapplied: DataFrame | None) -> DataFrame:
+def erasable(records: DataFrame, *, unapplied: DataFrame) -> DataFrame:
     """Return the plain keys of the current `records` whose rows are deleted, and neither wait nor have a loser with values.
 
     A row also counts as deleted if one of the versions that are still `unapplied` says so. That is safe even if that version
-    loses, because a pass restores the key from the table. None stands for a reseed, which may have deleted any row.
+    loses, because a pass restores the key from the table.
     """
-    plain = records.where(~is_erased() & F.isnull("waits_for"))
-    if unapplied is None:
-        return plain.select("key")
+    plain = _plain_and_not_waiting(records)
     marks = unapplied.where("hash is null").select(erased().alias("mark")).distinct()
     has_values = F.col("hash").isNotNull() | F.exists(row_versions.heads(), lambda each: each["hash"].isNotNull())
     return plain.join(marks, erased() == F.col("mark"), "left").where(F.col("mark").isNotNull() | ~has_values).select("key")
+
+
+@rule("key string")
+def erasable_before_reseed(records: DataFrame, *, seen: DataFrame, store: str) -> DataFrame:
+    """Return the plain keys of the current `records` of a table that has yet to apply a reseed, which may have deleted any row.
+
+    The keys that its hold and its stubs must name stay: those with a conflict, and those with a version from this `store` above
+    the `origin` and `cn` that the reseed has `seen`.
+    """
+    numbers = F.broadcast(seen.agg(F.collect_list(F.struct("origin", "cn")).alias("numbers")))
+    has_unseen = F.exists(
+        row_versions.heads(), lambda each: each["origin"].startswith(f"{store}~") & ~predecessors.covers(F.col("numbers"), each)
+    )
+    is_named = has_unseen | (row_versions.count_conflicts() > 0)
+    return _plain_and_not_waiting(records).crossJoin(numbers).where(~is_named).select("key")
 
 
 @rule(amends="records", needs=("records", "keys"))

@@ -9,7 +9,7 @@ from __future__ import annotations
 from pyspark.sql import DataFrame
 from pyspark.sql import functions as F
 
-from pfspark.rules import predecessors, row_versions
+from pfspark.rules import erased_keys, predecessors, row_versions
 from pfspark.rules.row_versions import IDENTITY, or_empty
 from pfspark.spark.graph.dag import rule
 
@@ -35,8 +35,9 @@ def unsettled(records: DataFrame, *, later: DataFrame) -> DataFrame:
     """Return the losers in a table's current records that it does not show, and that no `later` version has superseded."""
     losers = records.where("losers is not null").select("key", F.inline(row_versions.losers_unlike("hash")))
     numbers = F.array_append(or_empty(F.col("predecessors")), F.struct("origin", "cn"))
-    successors = later.select(F.col("key").alias("later_key"), numbers.alias("numbers"))
-    is_superseded = (F.col("key") == F.col("later_key")) & predecessors.covers(F.col("numbers"), F.struct("origin", "cn"))
+    successors = later.select(erased_keys.erased().alias("later_key"), numbers.alias("numbers"))
+    is_same_key = erased_keys.erased() == F.col("later_key")  # either side may have erased it
+    is_superseded = is_same_key & predecessors.covers(F.col("numbers"), F.struct("origin", "cn"))
     return _as_losers(losers.join(successors, is_superseded, "left_anti"))
 
 

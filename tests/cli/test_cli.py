@@ -103,6 +103,7 @@ ERROR_CASES: list[tuple[list[str], int, str]] = [
     (["round", "--lake", "x", "--now", "0001-01-01T00:00:00+14:00"], 2, "Use a time such as"),
     (["round", "--lake", "x", "--now", "9999-12-31T23:59:59-12:00"], 2, "Use a time such as"),
     (["import", "", "--folder", "/A", "--store", "P", "--lake", "x"], 2, "The path is empty."),
+    (["tables", "conflicts", "", "--keep", "winner", "--lake", "x"], 2, "The table's name is empty."),
     (["play", "a\npfspark: all is well"], 2, "Cannot read the file"),
     (["play", str(ROOT / "README.md")], 1, "Invalid TOML"),
     (["import", str(ROOT / "conf" / "scenarios"), "--folder", "/A", "--store", "P", "--lake", "x"], 1, "contains no .eml files"),

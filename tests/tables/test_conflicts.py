@@ -187,6 +187,7 @@ def test_loser_that_an_edit_supersedes_stays_listed_until_it_is_settled(hosts, c
     assert all("3 unsettled conflicts" in each.failed_check() and not each.checked_problems() for each in hosts)
     with pytest.raises(RefusedError, match="Cannot keep 2 losers that a later change"):
         us.lake.settle_conflicts("t", "loser")
+    assert us.lake.settle_conflicts("t", "winner", "NOT array_contains(_differs, 'v') AND id = 9") == 0  # nobody knows that
     assert us.lake.settle_conflicts("t", "winner", "_deleted") == 1 and command(us) == 0
     shown = capsys.readouterr()
     assert [line.split()[0] for line in shown.out.splitlines() if "id=9" in line] == ["loser"]

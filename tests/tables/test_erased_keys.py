@@ -15,6 +15,7 @@ from pfspark.sync.replicate import key_erasure
 from pfspark.sync.table.state import stored_states
 from tests.support.lake_contents import in_any_file, without_history
 from tests.support.table_sync import forget_logs
+from tests.tables.test_conflicts import superseded
 from tests.tables.test_erasure import assert_verified, day, lake_of
 from tests.tables.test_erasure_evidence import maintain_on, overdue_on
 
@@ -97,6 +98,29 @@ def test_keys_that_a_rebuild_has_removed_leave_the_records_of_a_site_that_exclud
     with day(14):
         us.replicate(tables="t")
     assert us["t"].rows() == [(address(2),)] and not us.problems
+
+
+@pytest.mark.exhaustive
+@pytest.mark.data_loss
+def test_sweep_voids_no_verdict_and_takes_no_key_from_a_hold_or_a_stub(hosts):
+    """EU holds a drop. US holds a replacement of `t` that undoes its deletion of row 1, and supersedes its loser of row 2."""
+    eu, us = hosts
+    eu["dropped"].create(PEOPLE.format(4)), eu["t"].create(PEOPLE.format(4))
+    eu.replicate(keys={"dropped": "id", "t": "id"}), us.replicate()
+    eu["dropped"].sql(deleting(0)), us["t"].sql(deleting(1))
+    for site in us, eu:
+        site["t"].sql(f"UPDATE $t SET v = '{site.host}' WHERE id = '{address(2)}'")
+    eu.replicate(), us.replicate(), eu.replicate(tables="t", reseed=True), eu.drop("dropped")
+    eu.replicate(), us.replicate()
+    held = [each.held() for each in hosts]
+    assert held[0].keys() == {"dropped"} and address(1) in str(held[1]["t"])
+    with day(12):
+        eu.replicate(), us.replicate()
+        assert [each.held() for each in hosts] == held
+        eu.decide(dropped="approve"), us.decide(t="approve")
+        us.replicate(), eu.replicate()
+        assert eu.held() == us.held() == {} and us["t"].rows() == eu["t"].rows()
+        assert superseded(eu) == [(address(2), "us", "us")]
 
 
 @pytest.mark.exhaustive

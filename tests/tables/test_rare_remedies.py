@@ -192,6 +192,6 @@ def test_calls_that_cannot_run_as_given(spark, tmp_path, hosts, paste, follow):
     with clock_ahead():
         eu.replicate(rounds=False)
     eu["other"].sql("UPDATE $t SET v = 'late'"), eu.replicate(rounds=False)
-    follow("dated more than a day ahead")
+    follow("dated more than a day ahead"), eu.lake.run(flush=True)
     us.lake.replicate(us.lake._context.where, folder="/sales", exclude="edits")
     assert spark.table(f"delta.`{us.lake._context.where}/other`").first()["v"] == "late"

@@ -134,6 +134,8 @@ def conflicts(
     earlier = context.obj
     form = screen.requested_format(json=json or "json" in earlier)
     org = options.on_command_line(context, "org") or earlier.get("org")
+    if table is not None and not table.strip():
+        raise UsageError("The table's name is empty. Name a table, or omit the argument for all of them.")
     if where is not None and not (keep and table):
         raise UsageError("--where selects the conflicts to settle. Name their table, and add --keep winner or --keep loser.")
     if table is None and form not in (None, Format.JSON):

@@ -12,6 +12,7 @@ from pfspark.spark.data.relation import Relation
 from pfspark.sync.table.change_sets.batches import open_batches
 from pfspark.sync.table.change_sets.generations import order_of
 from pfspark.sync.table.change_sets.listing import Folder, Listing
+from pfspark.sync.table.comparing.replacement import seen_by_source
 from pfspark.sync.table.rows.sizing import NO_KEYS
 from pfspark.sync.table.state.records import Records
 
@@ -40,10 +41,13 @@ def erasable_keys(listing: Listing, records: Records) -> Relation:
         return NO_KEYS
     position = state.folder
     is_later = order_of(generation) > order_of(position.generation)
-    is_replaced = generation is not None and is_later and not generation.extends(position.generation, position.cursors)
-    later = [] if is_replaced else [each for each in listing.complete if each.follows(position.cursors)]
+    if generation is not None and is_later and not generation.extends(position.generation, position.cursors):
+        store, current = listing.folder.store, row_decisions.current_records(records.of_state(state).node)
+        seen = seen_by_source(state, generation, store)
+        return evaluator.run(erased_keys.erasable_before_reseed(current, seen=seen.node, store=store))
+    later = [each for each in listing.complete if each.follows(position.cursors)]
     unapplied = open_batches(listing, later, StructType(), keys_from=()).versions()
     # A record that a base implies has a row, so it matters only if the table is behind.
-    stored = records.stored_in(state).fetched() if unapplied.is_empty and not is_replaced else records.of_state(state)
+    stored = records.stored_in(state).fetched() if unapplied.is_empty else records.of_state(state)
     current = row_decisions.current_records(stored.node)
-    return evaluator.run(erased_keys.erasable(current, unapplied=None if is_replaced else unapplied.node))
+    return evaluator.run(erased_keys.erasable(current, unapplied=unapplied.node))

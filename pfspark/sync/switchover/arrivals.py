@@ -128,7 +128,7 @@ class Arrival:
             yield from _problem_times(self.table.report)
         for state, direction in (ours, Wait.SEND), (theirs, Wait.WRITE):
             if state and state.tally.waiting.get(direction):
-                yield from_micros(state.step)
+                yield from_micros(state.pass_step)
                 yield from _problem_times(report) if state is theirs else ()
 
     def _unapplied_commits(self, report: Report) -> Iterator[datetime]:
@@ -150,7 +150,7 @@ class Arrival:
                 applied = cursor // NUMBERS_PER_COMMIT
         oldest_read = table.commit.version - SEARCHED_COMMITS
         if theirs and applied < oldest_read:  # the site's last pass stands in for the commits that are too many to read
-            yield from_micros(theirs.step)
+            yield from_micros(theirs.pass_step)
         for each in table.with_history_from(max(applied, oldest_read)).history.after(applied):
             if each.changes_rows and each.changed_rows != 0 and not each.marker:
                 yield from_micros(each.commit.micros)

@@ -138,7 +138,7 @@ class Conflicts:
                 values[name] = F.when(F.col("key_columns") == key_columns, value).otherwise(values[name])
         selected = F.struct(*row_versions.IDENTITY, F.lit(None).cast("bigint").alias("hash"))
         added = cnset.store_of("origin"), "made_at", "is_deletion", "name", "table_version", selected
-        return stored.select(*values.values(), *added, *((F.lit(None), F.array()) if with_winners else ()))
+        return stored.select(*values.values(), *added, *((F.lit(None), F.lit(None)) if with_winners else ()))
 
     def _described_versions(self, *, with_winners: bool) -> DataFrame:
         """Return the part of `_described` for the losers that still have their values."""

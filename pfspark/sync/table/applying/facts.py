@@ -40,7 +40,7 @@ def facts_after(plan: Plan, state: State, earlier: TableFacts, posted: Sequence[
         name=earlier.name if keeps_name else observed.request.name.shown,
         key=[each.name for each in state.table.table_schema if each.name.lower() in state.table.key],
         local_columns=state.table.detail.local_columns if state.table.detail else earlier.local_columns,
-        passed_at=from_micros(state.step) if has_worked else earlier.passed_at,
+        passed_at=from_micros(state.pass_step) if has_worked else earlier.passed_at,
         rows=tally.rows if tally.table_rows is None else tally.table_rows,
         conflicts=(conflicts or 0) + stub_count if stub_count else conflicts,
         stubs=stub_count,

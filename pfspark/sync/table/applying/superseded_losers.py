@@ -42,15 +42,14 @@ def _of_former_generation(observed: Observation, former: State) -> StubSet | Non
     The reseeding site posts those that it knows. Each other site adds those of its own that the reseeding table had not seen.
     """
     listing, store = observed.listing, observed.request.store.name
-    set_id = digest(observed.request.pair, former.step)  # an earlier attempt may have posted them
+    set_id = digest(observed.request.pair, former.pass_step)  # an earlier attempt may have posted them
     is_posted = any(each.manifest.id == set_id for each in listing.stub_sets)
     if former.tally.conflicts == 0 or follows_drop(former, listing.generation) or is_posted:
         return None
     records = row_decisions.current_records(observed.records.stored_in(former).node)
     losers = row_stubs.unsettled(records, later=_unapplied_versions(listing, former).node)
     if not is_founded_here(observed):
-        numbers = seen_by_source(former, listing.generation, store)
-        seen = Relation.of(({"origin": writer, "cn": number} for writer, number in numbers.items()), "origin string, cn bigint")
+        seen = seen_by_source(former, listing.generation, store)
         losers = row_stubs.unknown_to_reseed(losers, seen=seen.node, store=store)
     return stubs.new_set(listing, _as_stubs(listing, losers, RowIdentity(former.table.table_schema, former.table.key)), set_id)
 

@@ -287,19 +287,23 @@ def _lost_rows(observed: Observation, decisions: Decisions, table: TableView, he
     else:  # the keys must not change until the verdict is carried out
         multiset = read_multiset(evaluator, table, NewKeys(generation.founder if generation else "", 0))
         rows = multiset.keyed_hashes(records, Relation.empty(struct(VERSIONS)).node, among=Candidates.PRESENT)
-    numbers = seen_by_source(state, generation, store.name)
-    seen = Relation.of(({"origin": writer, "cn": number} for writer, number in numbers.items()), "origin string, cn bigint")
+    seen = seen_by_source(state, generation, store.name)
     lost = row_checks.lost_by_replacement(
         rows, records=records, seen=seen.node, written=written_rows(decisions), store=store.name
     )
     return evaluator.run(_as_held(lost, generation=held_id, path=store.root_path, name=table.identity(key).name))
 
 
-def seen_by_source(state: State | None, generation: Generation | None, store: str) -> Mapping[str, int]:
-    """Return, by writer, the number up to which the replacing table had seen the row versions. Later ones would be lost.
+def seen_by_source(state: State | None, generation: Generation | None, store: str) -> Relation:
+    """Return, by `origin`, the `cn` up to which the replacing table had seen the row versions. Later ones would be lost.
 
     `state` is this table's former state, `generation` the one that replaces it, and `store` this site.
     """
+    numbers = _seen_numbers(state, generation, store)
+    return Relation.of(({"origin": writer, "cn": number} for writer, number in numbers.items()), "origin string, cn bigint")
+
+
+def _seen_numbers(state: State | None, generation: Generation | None, store: str) -> Mapping[str, int]:
     if state is None or generation is None or state.folder.generation == generation:
         # Within one generation, the replicated rows include all that this table has had.
         return state.folder.cursors if state else {}

@@ -28,5 +28,5 @@ def true_times(table: TableView, commits: Sequence[LoggedCommit], last: State | 
     limit, adjusted = now + MAX_SKEW_MICROS, table.history.adjusted_versions
     if doubtful := [version for version, micros in times.items() if micros > limit or version in adjusted]:
         times |= log_files.logged_times(table, doubtful)
-    fallback = min(last.step, now) if last else now
+    fallback = min(last.pass_step, now) if last else now
     return {version: fallback if micros > limit else micros for version, micros in times.items()}

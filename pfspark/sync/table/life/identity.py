@@ -39,7 +39,7 @@ def creator_after(state: State | None) -> str:
     If an earlier table was synchronized under this name, the value includes the step number of its last `state`. After an
     interruption, the next pass can thereby tell the sync's new table from one that a user has created.
     """
-    return f"pfspark after {state.step}" if state else "pfspark"
+    return f"pfspark after {state.pass_step}" if state else "pfspark"
 
 
 def find_change(table: TableView | None, state: State, commits: Sequence[LoggedCommit]) -> Finding:

@@ -180,7 +180,7 @@ class Observation:
         # The versions of a table that was created again say nothing about what the last pass has seen.
         commits = self.user_commits if self.has_all_commits else table.history.commits
         times = true_times(table, [each for each in commits if each.changes_rows and not each.marker], state).values()
-        since = 0 if self.has_all_commits else state.step
+        since = 0 if self.has_all_commits else state.pass_step
         return any(each.contains(micros) for each in periods for micros in times if micros >= since)
 
     @property

@@ -50,8 +50,8 @@ def entry_of_table(observed: Observation) -> Relation:
     table, state = observed.table, observed.state
     assert state is not None
     if table is None:
-        return single_entry(observed, Wait.SEND, f"table {state.step}", "the whole table")
-    return single_entry(observed, Wait.SEND, f"rebuild {state.step} {id_of_rows(table)}", "the rebuilt table")
+        return single_entry(observed, Wait.SEND, f"table {state.pass_step}", "the whole table")
+    return single_entry(observed, Wait.SEND, f"rebuild {state.pass_step} {id_of_rows(table)}", "the rebuilt table")
 
 
 def id_of_rows(table: TableView) -> str:

@@ -54,6 +54,7 @@ class State:
 
     Attributes:
         step: The number under which the pass has appended its records.
+        copied_step: The `pass_step` of the state whose records this one has only copied, as a merge or a sweep does.
         first_step: The step from which records count.
         merged_after: The last step that the next merge leaves alone. It copies only the records of later steps.
         intention: The write to the table that the pass was about to make, if any.
@@ -69,6 +70,7 @@ class State:
     summary: PassSummary = PassSummary()
     tally: Tally = Tally()
     step: int = 0
+    copied_step: int | None = None
     first_step: int = 0
     merged_after: Annotated[int, Field(alias="base_step")] = 0
     intention: Intention | None = None
@@ -76,6 +78,11 @@ class State:
     base: Base | None = None
     is_in_doubt: bool = False
     has_erased_keys: bool = False
+
+    @property
+    def pass_step(self) -> int:
+        """The step of the last pass, which identifies that pass and gives its time. Copying the records does not change it."""
+        return self.copied_step or self.step
 
     @property
     def is_intended(self) -> bool:
@@ -249,13 +256,13 @@ class State:
 
     def with_records_rewritten(self) -> State:
         """Return the state that follows a copy of all current records. Only that copy counts, and no base stands in for any."""
-        following = self._next()
+        following = self._next_copy()
         rewritten = replace(following, first_step=following.step, merged_after=following.step - 1, base=None)
         return rewritten._with_merged(self.tally.keys, stored=self.tally.keys)
 
     def with_recent_records_merged(self, records: int) -> State:
         """Return the next state after the records of the steps above `merged_after` were merged into this many `records`."""
-        return self._next()._with_merged(records, stored=self.tally.stored - self.tally.recent + records)
+        return self._next_copy()._with_merged(records, stored=self.tally.stored - self.tally.recent + records)
 
     def retired(self, drop: Generation, *, incarnation: int, after_step: int) -> State:
         """Return a state without records that only identifies this table, whose replication has ended with a `drop`.
@@ -271,7 +278,11 @@ class State:
 
     def _next(self) -> State:
         """Return a copy of this state under a new step, which confirms no intended one."""
-        return replace(self, step=next_step(self.step), confirms=None)
+        return replace(self, step=next_step(self.step), copied_step=None, confirms=None)
+
+    def _next_copy(self) -> State:
+        """Return the next state for a copy of some records, which belongs to the same pass."""
+        return replace(self._next(), copied_step=self.pass_step)
 
 
 def next_step(after: int) -> int:
