@@ -355,7 +355,7 @@ edit_id | string | for a message, the ID of the edit that made its version
 hash | string | SHA-256 of the body
 identity | string | hash of the message without client flags and transport differences; the name of a file; the ID of a tree
 occurrence | bigint | number of the message among the mailbox's copies with that identity; a marker's pass; a lease's idle seconds
-is_held | boolean | for a message, whether it stays although its item was deleted before the pairing
+is_held | boolean | whether a message stays although its item was deleted before the pairing, or a mailbox's access is settled
 is_mail | boolean | for a body, whether it has mail headers
 stamp | string | what identifies a message or file without reading it; a summary or health as JSON; the process of a lease
 deleted | boolean | whether the row is a tombstone, which removes the earlier rows of its key

@@ -79,6 +79,7 @@ class PairRecord(Record):
     folder_name: str = _stored_as("folder")
     path: list[str]
     first_new: int = _stored_as("first_new_uid")
+    is_cleared: bool | None = _stored_as("is_held")
 
 
 @dataclass(frozen=True, kw_only=True)

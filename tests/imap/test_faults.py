@@ -173,21 +173,25 @@ def test_moved_mail_above_the_append_limit_stays_in_later_passes(lake, server, p
     assert [sync(lake, proxy, delete=True) for _ in range(2)] == [{"known": 1, "unkept": 2}] * 2
 
 
+WITH_ACLS = "mail_plugins = acl\nprotocol imap {\n mail_plugins = acl imap_acl\n}\nplugin {\n acl = vfile\n}"
+ALL_RIGHTS = "lrwstipekxa"
+ONLY_HR = f"user={imap_server.USER} {ALL_RIGHTS}", "group=hr lr"
+
+
 @pytest.mark.integration
 @pytest.mark.data_loss
 @pytest.mark.parametrize("layout", ["fs", pytest.param("maildir++", marks=pytest.mark.exhaustive)])
 def test_restricted_mailbox_waits_until_an_administrator_has_created_it(lake, other, layout):
-    settings = "mail_plugins = acl\nprotocol imap {\n mail_plugins = acl imap_acl\n}\nplugin {\n acl = vfile\n}"
-    everything, notices = "lrwstipekxa", Notices()
+    notices = Notices()
     acls = {
-        "HR": [f"user={imap_server.USER} {everything}", "group=hr lr"],
-        "Denied": [f"anyone {everything}", "-user=bob r"],
+        "HR": ONLY_HR,
+        "Denied": [f"anyone {ALL_RIGHTS}", "-user=bob r"],
         "Unreadable": ["anyone lrwstipekx"],
-        "Wider": [f"anyone {everything}", f"user=bob {everything}"],
+        "Wider": [f"anyone {ALL_RIGHTS}", f"user=bob {ALL_RIGHTS}"],
     }
     lake.folder_create("A", "/Shared/Denied", ["A"])  # a folder that exists already is marked too
-    with imap_server.running(layout=layout, settings=settings) as server:
-        server.allow("", everything)
+    with imap_server.running(layout=layout, settings=WITH_ACLS) as server:
+        server.allow("", ALL_RIGHTS)
         for name, entries in acls.items():
             server.append(name, mail(name))
             server.set_acl(name, *entries)
@@ -200,6 +204,38 @@ def test_restricted_mailbox_waits_until_an_administrator_has_created_it(lake, ot
     other.create("HR")
     assert sync(lake, other, exclude=["Denied", "Unreadable"]) == {"known": 1, "pushed": 2}
     assert subjects(other) == {"Wider": ["Wider"], "HR": ["HR"], "HR/Pay": ["pay"]}
+
+
+@pytest.mark.integration
+@pytest.mark.data_loss
+def test_mailbox_that_is_restricted_later_gets_no_mail_where_it_is_still_open(lake):
+    notices = Notices()
+    with imap_server.running(settings=WITH_ACLS) as server, imap_server.running(settings=WITH_ACLS) as other:
+        server.allow("", ALL_RIGHTS), other.allow("", ALL_RIGHTS), server.create("HR"), server.create("HR/Old")
+        sync(lake, server), lake.round(), sync(lake, other)
+        server.set_acl("HR", *ONLY_HR), server.set_acl("HR/Old", *ONLY_HR)
+        for name in "HR", "HR/Old", "HR/New":
+            server.append(name, mail(name))
+        sync(lake, server), lake.round()
+        assert sync(lake, other, left_out=notices) == {"unkept": 3}
+        notices.take("Restrict the mailbox 'Public/HR'", "Restrict the mailbox '.*Old'", "Create the mailbox '.*New'")
+        other.set_acl("HR", *ONLY_HR)
+        assert sync(lake, other, left_out=notices) == {"pushed": 2, "unkept": 1}
+        notices.take("Restrict the mailbox 'Public/HR/Old'")
+        assert subjects(other) == {"HR": ["HR"], "HR/New": ["HR/New"], "HR/Old": []}
+
+
+@pytest.mark.exhaustive
+@pytest.mark.data_loss
+def test_root_that_inherits_a_restriction_is_not_created(lake, other):
+    notices = Notices()
+    with imap_server.running(settings=WITH_ACLS) as server:
+        server.allow("", ALL_RIGHTS), server.create("HR"), server.set_acl("HR", *ONLY_HR), server.append("HR/Pay", mail("pay"))
+        assert lake.sync_imap(f"{server.url}/HR/Pay", "A", "/Shared", direction="both")["/Shared"]["pulled"] == 1
+    lake.round()
+    counts = lake.sync_imap(f"{other.url}/Pay", "A", "/Shared", direction="both", left_out=notices)
+    assert counts["/Shared"]["unkept"] == 1 and subjects(other) == {}
+    notices.take("Create the mailbox 'Public/Pay'")
 
 
 @pytest.mark.exhaustive

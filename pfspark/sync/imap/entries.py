@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from itertools import groupby
 from operator import itemgetter
 
@@ -24,11 +24,11 @@ from pfspark.sync.tree.target import Entries
 class Messages(Entries):
     """The messages in the mailboxes that a pass synchronizes."""
 
-    def __init__(self, sync: SyncPass, mailboxes: Mailboxes, pull: Pull) -> None:
-        """Decide about the messages that a finished `pull` has not dealt with."""
+    def __init__(self, sync: SyncPass, mailboxes: Mailboxes, pull: Pull, *, closed: Mapping[str, str]) -> None:
+        """Decide about the messages that a finished `pull` has not dealt with. `closed` says why some pairs get no mail."""
         self._sync, self._mailboxes, self._server, self._pull = sync, mailboxes, mailboxes.server, pull
         self.decided, self.arrivals = pull.decisions(), pull.arrivals()
-        self._push = Push(sync, mailboxes, pull.unreadable)
+        self._push = Push(sync, mailboxes, pull.unreadable, closed)
         unlisted = [pair.id for pair in sync.active.values() if pair.is_unlisted]
         self._push.unpushed |= sync.lookup.values(pull.copies, "identity", pair=unlisted, status=EntryStatus.LIVE)
 

@@ -45,13 +45,15 @@ class Push:
         unpushed: The identities of the mail that could not be appended.
     """
 
-    def __init__(self, sync: SyncPass, mailboxes: Mailboxes, unreadable: Mapping[str, Collection[str | None]]) -> None:
-        """`unreadable` has the stamps of each pair's messages that could not be fetched."""
+    def __init__(
+        self, sync: SyncPass, mailboxes: Mailboxes, unreadable: Mapping[str, Collection[str | None]], closed: Mapping[str, str]
+    ) -> None:
+        """`unreadable` has the stamps of each pair's messages that could not be fetched, and `closed` why a pair gets no mail."""
         self._sync, self._mailboxes, self._server, self._unreadable = sync, mailboxes, mailboxes.server, unreadable
         self.unpushed: set[str] = set()
         self._uid_next: dict[str, int] = {}
         self._keywords: dict[str, set[str] | None] = {}
-        self._stopped: dict[str, str] = {}
+        self._stopped = {**closed}
         """Why nothing more is appended to a mailbox in this pass."""
         self._over_quota: dict[str, tuple[int, str]] = {}
         """The smallest size that a mailbox has refused for its quota, and the response."""

@@ -7,16 +7,15 @@ import time
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
-from functools import cache, cached_property
 
-from pfspark.config.file_modes import GROUP, OTHERS
 from pfspark.documents.privacy import Privacy
 from pfspark.errors import ImapRefusedError, ImapUnavailableError, UsageError
-from pfspark.sync.imap import acls, plan
+from pfspark.sync.imap import plan
 from pfspark.sync.imap.connection import Connection
 from pfspark.sync.imap.entries import Messages
 from pfspark.sync.imap.mailboxes import Mailboxes, container_of
 from pfspark.sync.imap.pull import Pull
+from pfspark.sync.imap.restrictions import Restrictions
 from pfspark.sync.records import PairRecord
 from pfspark.sync.tree.folders import FolderTree
 from pfspark.sync.tree.renames import renamed
@@ -31,8 +30,6 @@ POLL_SHARE = 10
 """A watching sync spends at most one part in this many on asking the server for changes."""
 REMOVING = " (being removed)"
 """Ends the name under which a mailbox is checked before it is deleted. No mail can arrive under that name."""
-RESTRICTED = GROUP | OTHERS
-"""The `Privacy.umask` of a folder whose mailbox has a stricter ACL than its parent at some site."""
 
 
 class ImapTarget(Target):
@@ -65,7 +62,7 @@ class ImapTarget(Target):
 
 class _MailboxTree(Tree):
     def __init__(self, sync: SyncPass, server: Connection, folders: FolderTree) -> None:
-        self._sync, self._server, self._folders, self._mailboxes = sync, server, folders, Mailboxes(server)
+        self._sync, self._server, self._mailboxes = sync, server, Mailboxes(server)
         self._names = server.names(sync.options.exclude)
         sync.select_root(self._names.root)
         recorded, listed = {each.name for each in sync.recorded_pairs}, server.mailboxes(self._names)
@@ -75,6 +72,7 @@ class _MailboxTree(Tree):
         if interrupted or recorded - listed.keys():  # a listing can be incomplete
             listed = {name: each for name, each in listed.items() if name not in interrupted} | server.mailboxes(self._names)
         self.survey = self._survey_of(listed, recorded)
+        self._restrictions = Restrictions(sync, self._mailboxes, self._names, self.survey, folders)
 
     def _survey_of(self, listed: Mapping[str, bool], recorded: Collection[str]) -> Survey:
         """Read the status of each mailbox, and also of each recorded one that is not listed."""
@@ -124,27 +122,11 @@ class _MailboxTree(Tree):
 
     def privacy(self, path: FolderPath) -> Privacy:
         """Return whether the mailbox of a path is restricted."""
-        return Privacy(RESTRICTED if path in self._restricted else 0)
+        return Privacy(self._restrictions.umasks.get(path, 0))
 
     def private_containers(self) -> Mapping[FolderPath, int]:
         """Return the restricted mailboxes."""
-        return dict.fromkeys(self._restricted, RESTRICTED)
-
-    @cached_property
-    def _restricted(self) -> set[FolderPath]:
-        """The mailboxes whose ACL is stricter than that of the nearest ancestor that has one, or cannot be read."""
-        if not self._server.supports("ACL"):
-            return set()
-        acl_of, delimiter = cache(self._server.acl), self._names.delimiter
-
-        def is_restricted(name: str) -> bool:
-            levels = name.split(delimiter)
-            ancestors = (acl_of(delimiter.join(levels[:depth])) for depth in range(len(levels) - 1, 0, -1))
-            self._sync.renew()
-            acl = acl_of(name)
-            return acl is None or acls.is_stricter(acl, next((each for each in ancestors if each is not None), acls.PUBLIC))
-
-        return {self.survey.path(name) for name in self.survey.containers if delimiter in name and is_restricted(name)}
+        return self._restrictions.umasks
 
     def rename(self, name: str, path: FolderPath) -> str:
         """Rename a mailbox."""
@@ -176,26 +158,17 @@ class _MailboxTree(Tree):
         """Fetch the unrecorded messages, and post or record them."""
         sync, pull = self._sync, Pull(self._sync, self._mailboxes, unread)
         pull.run(readmitted=[pair.id for pair in sync.active.values() if self.is_excluded(pair.path, sync.patterns.dropped)])
-        return Messages(sync, self._mailboxes, pull)
+        self._restrictions.record_restricted()
+        return Messages(sync, self._mailboxes, pull, closed=self._restrictions.exposed)
 
     def create(self, path: FolderPath) -> tuple[str, Container]:
         """Create a mailbox. If mail has already arrived in it, the next pass matches that by content."""
-        self._require_safe_default(path)
+        self._restrictions.require_safe_default(path)
         name = self._under_accepted_name(path, self._server.create)
         with _as_refusal():
             status = self._server.status(name)
         self._mailboxes.statuses[name] = status._replace(messages=0)
         return name, container_of(status)
-
-    def _require_safe_default(self, path: FolderPath) -> None:
-        """Refuse a new mailbox whose access could be wider than at another site. It inherits only from a selectable parent."""
-        has_parent = self.survey.name_of(path[:-1]) in self._mailboxes.statuses
-        sources = [path] if has_parent else [path[:depth] for depth in range(len(path) + 1)]
-        if restricted := [each for each in sources if self._folders.privacy(each).umask == RESTRICTED]:
-            raise TargetRefusedError(
-                f"another site restricts the access to {self._sync.label(restricted[-1])}, or may not read its ACL. Create the "
-                f"mailbox {self._names.mailbox(path)!r} with the rights that it needs here, or exclude it"
-            )
 
     def remove(self, name: str) -> None:
         """Delete an empty mailbox. IMAP would also delete one that has just received mail, so it is renamed and checked first.

@@ -42,7 +42,7 @@ def former_pairs(sync: SyncPass, tree: FolderTree, survey: Survey) -> dict[str, 
             container = survey.containers[name]
             records[name] = PairRecord(
                 id=uuid.uuid4().hex, root=sync.root_key, name=name, token=container.token, folder_name=folder_names[folder],
-                path=[*path], first_new=container.first_new,
+                path=[*path], first_new=container.first_new, is_cleared=False,
             )  # fmt: skip
     return records
 

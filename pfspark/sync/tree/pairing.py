@@ -127,8 +127,9 @@ class Pairing:
             else:
                 paired.add(path)
                 self.pairs[record.id] = Pair(
-                    record.id, path, name, record.token, record.first_new, record.folder_name, record=record
-                )
+                    record.id, path, name, record.token, record.first_new, record.folder_name, record=record,
+                    is_cleared=bool(record.is_cleared),
+                )  # fmt: skip
 
     def _refusal_to_create(self, path: FolderPath) -> str | None:
         """Return why no folder is created at a path. It would bring back a deleted parent, with all entries of its container."""
@@ -161,6 +162,7 @@ class Pairing:
     def _add(self, pair: Pair) -> None:
         folders = self._tree.open_folders(pair.path) or self._tree.by_path.get(pair.path)
         pair.folder_name = self._tree.names[folders[0]] if folders else self._sync.label(pair.path)
+        pair.is_cleared = bool(self._tree.privacy(pair.path).umask)
         self.pairs[pair.id] = pair
 
     def _keep_vanished(self, gone: list[PairRecord]) -> None:

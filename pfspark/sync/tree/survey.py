@@ -44,6 +44,7 @@ class Pair:
         folders: The open folders at the path, starting with the one to post to. Sites can create one each.
         subfolders: The names of their subfolders that are not marked as removed.
         record: Its record in the mapping.
+        is_cleared: Whether the container's access was chosen while its folder was already marked as private.
         is_removed: Whether its folders were marked as removed when the pass began.
         is_vanished: Whether its container is gone, and that is to travel.
         is_unlisted: Whether its entries could not be listed.
@@ -62,6 +63,7 @@ class Pair:
     folders: list[str] = field(default_factory=list)
     subfolders: list[str] = field(default_factory=list)
     record: PairRecord | None = None
+    is_cleared: bool = False
     is_removed: bool = False
     is_vanished: bool = False
     is_unlisted: bool = False

@@ -203,7 +203,7 @@ class SyncPass:
         assert pair.name is not None
         pair.record = PairRecord(
             id=pair.id, root=self.root_key, name=pair.name, token=pair.token, folder_name=pair.folder_name, path=list(pair.path),
-            first_new=pair.first_new,
+            first_new=pair.first_new, is_cleared=pair.is_cleared,
         )  # fmt: skip
         return pair.record
 
