@@ -125,7 +125,8 @@ def test_holds_stay_changes_arrive_once_and_local_values_stay(spark, tmp_path):
         counts = us.replicate(exclude=all_but("listed", "unconfirmed", "former"), **NO_ERASURE)
         assert counts == {"listed": {"rows_sent": 1, "rows_written": 1}}
         assert eu.replicate(exclude=all_but("listed", "forked", "deleted")).keys() == {"listed", "forked"}
-        assert (eu.problems.keys(), us.problems.keys()) == ({"deleted"}, {"former"}) and (lists(eu), lists(us)) == before
+        assert (eu.problems.keys(), us.problems.keys()) == ({"deleted"}, {"former", "drafts"})
+        assert "--table" in us.problems["drafts"] and (lists(eu), lists(us)) == before
         assert_rows(eu, listed=ARRIVED["listed"], forked=ARRIVED["forked"])
         assert_rows(us, listed=ARRIVED["listed"], unconfirmed=ARRIVED["unconfirmed"], former=SIX_OLD)
         assert_local_values_stay(eu, us)
@@ -147,7 +148,7 @@ def test_every_hold_stays_until_a_verdict_settles_it(spark, tmp_path, verdict):
         }
         assert (lists(eu), lists(us)) == ({name: at_eu[name] for name in HELD_AT_EU}, at_us)
         announced = {"deleted", "deleted_log", "overwritten", "repaired"}
-        assert (eu.problems.keys(), us.problems.keys()) == (HELD_AT_EU, HELD_AT_US | announced | {"one_way", "coded"})
+        assert (eu.problems.keys(), us.problems.keys()) == (HELD_AT_EU, HELD_AT_US | announced | {"one_way", "coded", "drafts"})
         assert "goes on without the constraint coded" in us.problems["coded"]
 
         # If both sites rejected the updates of `doubled`, each would replace the other's table.
@@ -160,7 +161,7 @@ def test_every_hold_stays_until_a_verdict_settles_it(spark, tmp_path, verdict):
         else:  # US has reseeded, and EU holds that in turn
             decide(eu, **dict.fromkeys(HELD_AT_US & lists(eu).keys(), "approve")), eu.replicate()
             assert_rows(eu, first=SIX_OLD), assert_rows(us, first={5: "us", 6: "us"})
-        assert (eu.problems, us.problems.keys(), lists(eu), lists(us)) == ({}, {"one_way"}, {}, {})
+        assert (eu.problems, us.problems.keys(), lists(eu), lists(us)) == ({}, {"one_way", "drafts"}, {}, {})
         assert_rows(eu, **expected, one_way=SIX_OLD | {0: "sent"})
         assert_rows(us, **expected, one_way=SIX_OLD | {0: "sent", 1: "unsent"})
         assert_local_values_stay(eu, us)
