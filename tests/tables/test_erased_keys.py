@@ -15,7 +15,6 @@ from pfspark.sync.replicate import key_erasure
 from pfspark.sync.table.state import stored_states
 from tests.support.lake_contents import in_any_file, without_history
 from tests.support.table_sync import forget_logs
-from tests.tables.test_conflicts import superseded
 from tests.tables.test_erasure import assert_verified, day, lake_of
 from tests.tables.test_erasure_evidence import maintain_on, overdue_on
 
@@ -120,7 +119,7 @@ def test_sweep_voids_no_verdict_and_takes_no_key_from_a_hold_or_a_stub(hosts):
         eu.decide(dropped="approve"), us.decide(t="approve")
         us.replicate(), eu.replicate()
         assert eu.held() == us.held() == {} and us["t"].rows() == eu["t"].rows()
-        assert superseded(eu) == [(address(2), "us", "us")]
+        assert eu.lake.table_conflicts("t").select("id", "v", "_store").collect() == [(address(2), None, "us")]
 
 
 @pytest.mark.exhaustive
@@ -141,7 +140,7 @@ def test_keys_stay_and_are_overdue_while_another_site_runs_an_older_release(pair
         with day(12):
             a.send()
         assert "because B runs an older release" in overdue_on(a, 61) and formats() == {1}
-    assert "pfspark maintain" in overdue_on(a, 73) and formats() == {6}
+    assert "pfspark maintain" in overdue_on(a, 73) and formats() == {1, 6}  # the first copy has no deletion mark
     records = a.spark.table(a.lake._context.tables.name("table_records"))
     [(state,)] = records.where("state like '%erased_keys%'").select("state").collect()
     assert "writer" not in json.loads(state) and stored_states.from_json(state).has_erased_keys  # that release requires it
