@@ -51,7 +51,7 @@ class Restrictions:
     def record_restricted(self) -> None:
         """Record the mailboxes that an administrator has restricted here too, so that they may open them again."""
         records = []
-        for pair in self._uncleared():
+        for pair in self._uncleared:
             if pair.record and pair.id not in self.exposed:
                 pair.is_cleared, pair.record = True, replace(pair.record, is_cleared=True)
                 records.append(pair.record)
@@ -62,12 +62,13 @@ class Restrictions:
         """Why no mail may be appended, for each pair whose mailbox was open before another site restricted its own."""
         return {
             pair.id: f"{self._cause(pair.path)}. Restrict the mailbox {pair.name!r} here too, or exclude it"
-            for pair in self._uncleared()
+            for pair in self._uncleared
             if pair.name and not self._umask_of(pair.name)
         }
 
+    @cached_property
     def _uncleared(self) -> list[Pair]:
-        """Return the pairs whose folder was marked only after they had got their mailbox."""
+        """The pairs whose folder was marked only after they had got their mailbox."""
         pairs = (pair for pair in (self._sync.active | self._sync.skipped).values() if pair.name and not pair.is_cleared)
         return [pair for pair in pairs if self._folders.privacy(pair.path).umask in (RESTRICTED, INHERITED)]
 
@@ -76,7 +77,7 @@ class Restrictions:
         has_parent = self._survey.name_of(path[:-1]) in self._mailboxes.statuses
         sources = [path] if has_parent else [path[:depth] for depth in range(len(path) + 1)]
         restricted = [each for each in sources if self._folders.privacy(each).umask == RESTRICTED]
-        restricted += [pair.path for pair in self._uncleared() if pair.path == path[:-1] and pair.id in self.exposed]
+        restricted += [pair.path for pair in self._uncleared if pair.path == path[:-1] and pair.id in self.exposed]
         if restricted:
             raise TargetRefusedError(
                 f"{self._cause(restricted[-1])}. Create the mailbox {self._names.mailbox(path)!r} with the rights that it needs "
